@@ -33,7 +33,7 @@ const superuserPath = "tenants"
 func (s *site) callAdmin(ctx context.Context, dial dialFunc, method, path string, header http.Header) (reply, error) {
 	req := must(http.NewRequestWithContext(ctx, method, "http://"+s.listen["admin"]+"/admin/v2/"+path, nil))
 	req.Header = header.Clone()
-	return roundTrip(dial, req)
+	return roundTrip(dial, req, patience)
 }
 
 // succeeded returns the error of a request, or one for a status other than 2xx.

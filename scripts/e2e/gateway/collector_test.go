@@ -12,6 +12,9 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
+// allowedTotalMiB limits the resident memory in the scenarios of this file.
+const allowedTotalMiB = 2*memoryMiB + 36
+
 // A device is a connection that publishes to one target.
 type device struct {
 	*conn

@@ -22,12 +22,13 @@ import (
 type disturbance struct {
 	name     string
 	run      func(a *actor)
+	floods   bool // It is a hostile flood of connections, requests or data, during which floodPatience applies.
 	abandons bool // It leaves stored objects behind, so health may still report full memory or a full disk afterwards.
 }
 
 // clientDisturbances returns the disturbances that clients cause, in groups. Each group is equally likely to be chosen.
 func clientDisturbances() [][]disturbance {
-	connections := []disturbance{{name: "stalled handshakes on all listeners", run: stallHandshakes}}
+	connections := []disturbance{{name: "stalled handshakes on all listeners", run: stallHandshakes, floods: true}}
 	var uploads, backlogs, readers []disturbance
 	intrusions := []disturbance{
 		{name: "the bystanders' MQTT client IDs are taken", run: takeClientIDs},
@@ -38,22 +39,27 @@ func clientDisturbances() [][]disturbance {
 		of := func(name string, run func(*actor, protocol)) disturbance {
 			return disturbance{name: p.name + ": " + name, run: func(a *actor) { run(a, p) }}
 		}
-		connections = append(connections, of("idle connections", holdConnections),
-			of("wrong passwords", guessPasswords), of("garbage", sendGarbage))
-		uploads = append(uploads, of("slow uploads", uploadSlowly), of("large messages", publishLarge))
-		backlogs = append(backlogs, of("a backlog", buildBacklog))
-		readers = append(readers, of("consumers that never read or acknowledge", consumeNothing))
+		flood := func(name string, run func(*actor, protocol)) disturbance {
+			d := of(name, run)
+			d.floods = true
+			return d
+		}
+		connections = append(connections, flood("idle connections", holdConnections),
+			flood("wrong passwords", guessPasswords), flood("garbage", sendGarbage))
+		uploads = append(uploads, of("slow uploads", uploadSlowly), flood("large messages", publishLarge))
+		backlogs = append(backlogs, flood("a backlog", buildBacklog))
+		readers = append(readers, flood("consumers that never read or acknowledge", consumeNothing))
 		if p.name != "MQTT" { // without an ACL file, any MQTT role may use all MQTT topics
 			intrusions = append(intrusions, of("publishes without permission", publishWithoutPermission))
 		}
 	}
 
 	sessions := []disturbance{
-		{name: "MQTT: absent subscribers", run: abandonSubscribers, abandons: true},
-		{name: "MQTT: absent subscribers and a kill", run: abandonSubscribersAndKill, abandons: true},
-		{name: "MQTT: an absent subscriber of retained updates", run: updateRetained, abandons: true},
-		{name: "MQTT: abandoned wills", run: abandonWills, abandons: true},
-		{name: "MQTT: filters that are expensive to match", run: matchExpensively},
+		{name: "MQTT: absent subscribers", run: abandonSubscribers, floods: true, abandons: true},
+		{name: "MQTT: absent subscribers and a kill", run: abandonSubscribersAndKill, floods: true, abandons: true},
+		{name: "MQTT: an absent subscriber of retained updates", run: updateRetained, floods: true, abandons: true},
+		{name: "MQTT: abandoned wills", run: abandonWills, floods: true, abandons: true},
+		{name: "MQTT: filters that are expensive to match", run: matchExpensively, floods: true},
 	}
 
 	return [][]disturbance{
@@ -500,6 +506,7 @@ func objectFloods() (all []disturbance) {
 	for _, o := range slices.Concat(pulsarObjects(), mqttObjects(), kafkaObjects(), httpObjects()) {
 		all = append(all, disturbance{
 			name:     o.protocol.name + ": many " + o.name,
+			floods:   true,
 			abandons: o.stored,
 			run: func(a *actor) {
 				a.maybeUnauthorized()

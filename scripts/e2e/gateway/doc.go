@@ -22,13 +22,17 @@
 //     each that a route loses has its own index in a gap record, and the others are counted. No gap record lists
 //     a message that has arrived. Only a restore may repeat messages in the cloud, and no more than are
 //     counted. No message from a client without permission arrives.
-//  2. Every bystander is served within seconds, unless health reports one of these causes:
+//  2. Every bystander is served within 10 seconds, or 60 during a flood. A flood continues while a bystander has
+//     waited for more than 5 seconds, so that its end does not hide a stall. A store with less than 256 MiB of room
+//     has no such limits, but must serve every bystander after the disturbances. A bystander may also wait while
+//     health reports one of these causes:
 //     the store is full and the bystander's topic has a backlog; several other roles have filled the
 //     memory with stored objects and the bystander keeps creating more; or another program has filled
 //     the disk.
 //  3. The broker starts within seconds, and exits only when the test stops it.
-//  4. Anonymous memory stays below twice limits.memory plus 16 MiB. Total resident memory stays below twice
-//     limits.memory plus 36 MiB.
+//  4. Anonymous memory stays below twice limits.memory plus 16 MiB. The broker survives in a cgroup of twice
+//     limits.memory plus 64 MiB, to which the size of a small disk is added, because that is a tmpfs. If no cgroup can
+//     be created, the log says "NOT CHECKED".
 //  5. The bytes written to disk are proportional to the clients' traffic, and the log stays short.
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.

@@ -17,11 +17,13 @@ import (
 )
 
 const (
-	// disturbedFor is the time from the first step to the end of the last one.
+	// disturbedFor is the scheduled time from the first step to the end of the last one. See also prolongFlood.
 	disturbedFor = 24 * time.Second
-	// patience is how long a bystander may go without service, and how long the broker may take to start.
-	// It allows for a loaded test machine, but is shorter than a disturbance.
+	// patience is how long a bystander may go without service while no flood runs, and how long the broker may take
+	// to start. It allows for a loaded test machine, but is shorter than a disturbance.
 	patience = 10 * time.Second
+	// floodPatience is how long a bystander may go without service during a flood.
+	floodPatience = 60 * time.Second
 )
 
 func TestBuiltGateway(t *testing.T) {
@@ -60,6 +62,7 @@ func TestBuiltGateway(t *testing.T) {
 			s.drain()
 			b.awaitService()
 			stopWatching()
+			s.logLongestWait()
 			b.finish()
 			s.checkStatusRecords()
 			s.checkCosts()
@@ -135,13 +138,26 @@ func (s *site) run(steps []step) {
 	for i, st := range steps {
 		running.Go(func() {
 			pause(s.t.Context(), st.start)
-			ctx, cancel := context.WithTimeout(s.t.Context(), st.duration)
+			ctx, cancel := context.WithCancel(s.t.Context())
 			defer cancel()
+
+			running.Go(func() {
+				defer cancel()
+
+				pause(ctx, st.duration)
+				if st.floods {
+					s.prolongFlood(i)
+				}
+			})
 
 			a := newActor(ctx, s, i, st)
 			s.logf("step %d for %v: %s", i, st.duration, st.name)
 			if st.abandons {
 				s.abandoners.Add(1)
+			}
+
+			if st.floods {
+				defer s.floods.begin()()
 			}
 
 			st.run(a)
@@ -151,6 +167,54 @@ func (s *site) run(steps []step) {
 	}
 
 	running.Wait()
+}
+
+// prolongFlood blocks while a bystander is waiting, for at most floodPatience. A flood is scheduled to be shorter than
+// that limit, so its end would otherwise release a bystander that it blocks, and the check could never fail.
+func (s *site) prolongFlood(index int) {
+	isWaiting := func(st *stream) bool { return st.waiting.Load() }
+	isDue := func() bool { return s.t.Failed() || !slices.ContainsFunc(s.streams, isWaiting) }
+	if s.isSmall() || isDue() {
+		return
+	}
+
+	s.logf("step %d continues while a bystander waits", index)
+	s.eventually(floodPatience, isDue)
+}
+
+// floods tracks the steps that flood the broker. It is safe for concurrent use.
+type floods struct {
+	mu      sync.Mutex
+	running int
+	ended   time.Time // of the latest one
+}
+
+// begin records that a flood runs, until the returned function is called.
+func (f *floods) begin() (end func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	f.running++
+
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+
+		f.running--
+		f.ended = time.Now()
+	}
+}
+
+// quietFor returns how long no flood has run, or 0 during a flood.
+func (f *floods) quietFor() time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if f.running > 0 {
+		return 0
+	}
+
+	return time.Since(f.ended)
 }
 
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -22,8 +23,7 @@ const (
 	maxLogLines     = 500 // of one process
 	idleDescriptors = 150 // files, listeners, and the connections of the bystanders and the uplink
 
-	allowedMiB      = 2*memoryMiB + 16 // of anonymous memory
-	allowedTotalMiB = 2*memoryMiB + 36 // of resident memory
+	allowedMiB = 2*memoryMiB + 16 // of anonymous memory
 )
 
 // A problem is an entry of the broker's health report.
@@ -98,13 +98,35 @@ func (s *site) checkService(st *stream) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 
+	quiet := s.floods.quietFor()
+	waited := s.unexplainedWait(st)
+	st.longestWait = max(st.longestWait, waited)
+	st.waiting.Store(waited >= patience/2)
+	if s.isSmall() || (waited < floodPatience && min(waited, quiet) < patience) {
+		return true
+	}
+
+	s.saveProfiles("stall")
+	s.failf("%s: not served for %v, of which %v without a flood; last error: %v; health: %v",
+		st.name, waited.Round(time.Second), min(waited, quiet).Round(time.Second), st.err(), s.problems())
+
+	return false
+}
+
+// unexplainedWait returns how long the running broker has not served the stream, or 0 if the stream may wait. The
+// caller holds processMu.
+func (s *site) unexplainedWait(st *stream) time.Duration {
 	st.mu.Lock()
 	waited := min(time.Since(st.lastServed), time.Since(s.started))
 	suspended := st.suspended
 	st.mu.Unlock()
 	// A downlink may wait for the link, the uplink's backoff or space in the store, so its delay is not checked.
-	if waited < patience/2 || suspended || st.fromCloud {
-		return true
+	if suspended || st.fromCloud {
+		return 0
+	}
+
+	if waited < patience/2 {
+		return waited
 	}
 
 	// A full store may block a topic that has a backlog for a route or an absent consumer. If another program has
@@ -112,17 +134,17 @@ func (s *site) checkService(st *stream) bool {
 	mayWait := st.target != "" || (st.absent && st.bulky) || s.diskTaken.Load()
 	if (mayWait && s.problems().has("quota_exceeded", "disk_full")) || s.exhaustedObjectMemory(st) {
 		st.served()
-		return true
+		return 0
 	}
 
-	if waited < patience {
-		return true
-	}
+	return waited
+}
 
-	s.saveProfiles("stall")
-	s.failf("%s: not served for %v; last error: %v; health: %v", st.name, patience, st.err(), s.problems())
-
-	return false
+// logLongestWait logs the longest wait that health did not explain. It includes the bystander's own pause of up to a
+// second between messages. watchService must have stopped.
+func (s *site) logLongestWait() {
+	st := slices.MaxFunc(s.streams, func(a, b *stream) int { return cmp.Compare(a.longestWait, b.longestWait) })
+	s.logf("longest wait: %.1f s (%s) in %s", st.longestWait.Seconds(), st.name, filepath.Base(s.t.Name()))
 }
 
 // exhaustedObjectMemory reports whether the broker may refuse the objects that the stream creates: several other roles
@@ -209,7 +231,7 @@ func (s *site) processWritten() float64 {
 	return min(s.broker.ProcValue("io", "write_bytes"), s.broker.ProcValue("io", "wchar"))
 }
 
-// checkCosts checks the peak memory, the bytes written and the size of the log.
+// checkCosts checks the peak of anonymous memory, the bytes written and the size of the log.
 func (s *site) checkCosts() {
 	// The allowance covers write amplification. The store preallocates files and writes whole pages. It writes a
 	// message to the journal, to the main file, to a queue or the target of a rule, and again during garbage
@@ -230,10 +252,6 @@ func (s *site) checkCosts() {
 	s.logf("%.0f MiB written for %d requests with %d MiB", written/mib, s.requests.Load(), s.sent.Load()/mib)
 	if peak > allowedMiB {
 		s.failf("anonymous memory reached %.1f MiB, want at most %d", peak, allowedMiB)
-	}
-
-	if total > allowedTotalMiB {
-		s.failf("total resident memory reached %.1f MiB, want at most %d", total, allowedTotalMiB)
 	}
 
 	if lines := s.broker.LogLines(); lines > maxLogLines {

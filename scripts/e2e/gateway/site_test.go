@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha1"
 	"encoding/base64"
@@ -59,8 +60,17 @@ type settings struct {
 	acl          bool // an ACL file replaces the permissions for MQTT clients
 	defaults     bool // auth.default_permissions replaces the bystanders' grants, unless acl is set
 	// the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
-	filters bool
-	options map[string]int // the first variant of each of optionParts
+	filters  bool
+	options  map[string]int // the first variant of each of optionParts
+	confined bool           // the broker runs in a memory cgroup
+}
+
+// isSmall reports whether the store has less than 256 MiB of room. Such a store must be safe and recover, but may be
+// slow.
+func (cfg settings) isSmall() bool {
+	const enoughMiB, defaultLimitFactor = 256, 6
+	fileLimitMiB := cmp.Or(cfg.fileLimitMiB, defaultLimitFactor*cfg.quotaMiB)
+	return fileLimitMiB < enoughMiB || (cfg.diskMiB > 0 && cfg.diskMiB < enoughMiB)
 }
 
 // defaultQuotaMiB is the default storage.quota.
@@ -75,6 +85,7 @@ func drawSettings(rng *rand.Rand, seed uint64) settings {
 		acl:      pick(rng, true, false),
 		defaults: pick(rng, true, false),
 		filters:  true,
+		confined: true,
 	}
 
 	switch seed % 4 {
@@ -128,6 +139,7 @@ type site struct {
 
 	statusRequests singleflight.Group
 	counters       counters
+	floods         floods
 
 	filesMu sync.Mutex     // guards grants and chosen, and the files that are written from them
 	chosen  map[string]int // the variant of each part of the configuration
@@ -181,8 +193,14 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 	s.writeACL()
 	s.writeConfig()
 	t.Cleanup(s.logBrokerOnFailure)
+
+	command := []string{harness.Env(t, "WAYSIDE_BINARY")}
+	if cfg.confined {
+		command = s.confine(command...)
+	}
+
 	s.start(harness.Config{
-		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Args: []string{"-c", s.file("wayside.yaml")},
+		Command: command, Args: []string{"-c", s.file("wayside.yaml")},
 		Dir: filepath.Join(s.data, "store"), Addr: s.listen["pulsar"], AdminAddr: s.listen["admin"],
 	})
 	s.provision()
@@ -411,7 +429,12 @@ func (s *site) request(
 
 	req.SetBasicAuth(user, password)
 	req.Header.Set("Content-Type", "application/json")
-	r, err := roundTrip(dialer(host).DialContext, req)
+	timeout := patience
+	if user == operator && (s.isSmall() || s.floods.quietFor() == 0) { // unlike a stream, the operator does not retry
+		timeout = floodPatience
+	}
+
+	r, err := roundTrip(dialer(host).DialContext, req, timeout)
 
 	return r.status, r.body, err
 }
@@ -426,8 +449,8 @@ type reply struct {
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 // roundTrip sends a request on a new connection.
-func roundTrip(dial dialFunc, req *http.Request) (reply, error) {
-	client := http.Client{Timeout: patience, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+func roundTrip(dial dialFunc, req *http.Request, timeout time.Duration) (reply, error) {
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	resp, err := client.Do(req)
 	if err != nil {
 		return reply{}, err

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,9 @@ type stream struct {
 	rules     []string   // the names of the rule that its messages pass through before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
 	filtered  bool       // routes select its messages by mqtt filters
+
+	waiting     atomic.Bool   // it has not been served for patience/2, and health reports no cause
+	longestWait time.Duration // only its goroutine in watchService writes it
 
 	mu              sync.Mutex
 	sent            int    // the number of the latest message
