@@ -79,6 +79,7 @@ func (c *Config) listenerKeys() (keys []setting.Key) {
 	}
 
 	add(c.Listen.keys())
+
 	for _, part := range c.Components {
 		add(part.Keys())
 	}
