@@ -142,13 +142,13 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 	}
 
 	edit := copier.Edit{Wants: t.Wants(), End: end, IsDrained: t.SendsQueuesOf}
-	edit.OldestUnsent = func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) }
+	edit.OldestUnsent = func(p *copier.Plan) uint64 { return copier.OldestUnsent(ctx, p, cs.broker) }
 	plans = edit.Apply(plans)
 
 	for i := len(cs.plans); i < len(plans); i++ {
 		added := &plans[i]
 		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
-			added.Last().Number += added.CurrentPass(source)
+			added.Last().Number += copier.CurrentPass(added, source)
 			if cs.hasLostPlans(source) { // as after a restore, any stored message may have been sent
 				added.Restored.End = source.Ledgers().End()
 			}
@@ -215,7 +215,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
 		source.RoutesChanged()
 		p.Passes = slices.Clone(p.Passes)
-		p.Prune(p.OldestUnsent(ctx, cs.broker), source.Ledgers().Start())
+		p.Prune(copier.OldestUnsent(ctx, p, cs.broker), source.Ledgers().Start())
 		if last := p.Last(); p.Active() {
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
@@ -428,10 +428,10 @@ func (c *runningCopier) fills(ctx context.Context, queue edge.TopicName) bool {
 	}
 
 	if p.Active() {
-		return p.CurrentPass(source) != p.Last().Number
+		return copier.CurrentPass(p, source) != p.Last().Number
 	}
 
-	return !p.Reached(ctx, source, edge.Latest)
+	return !copier.Reached(ctx, p, source, edge.Latest)
 }
 
 // catchUpTimeout bounds catchUp.
@@ -447,7 +447,7 @@ func (cs *copierSet) catchUp(ctx context.Context) {
 		if source := cs.broker.Loaded(c.Plan.Source); source != nil {
 			end := source.Ledgers().End()
 			c.Flush(end)
-			conditions = append(conditions, func() bool { return c.Plan.Reached(ctx, source, end) })
+			conditions = append(conditions, func() bool { return copier.Reached(ctx, &c.Plan, source, end) })
 		}
 	}
 
@@ -630,7 +630,7 @@ func backlogFilters(
 	for i, old := range former {
 		sameTarget := old.Source == p.Source && t.Copiers[i].Last().Target == target
 		if sameTarget && (isCopying(ctx, b, &old) || queuedMessages(ctx, b, old.Queue(high)) > 0) {
-			all = append(all, old.FiltersSince(old.OldestUnsent(ctx, b)).Of(high)...)
+			all = append(all, old.FiltersSince(copier.OldestUnsent(ctx, &old, b)).Of(high)...)
 		}
 	}
 

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
@@ -63,7 +64,7 @@ func (fx *mqttFixture) closeBatches() {
 	for _, c := range fx.up.copiers.all() {
 		fx.eventually("the copier to catch up", func() bool {
 			fx.up.copiers.catchUp(fx.t.Context())
-			return c.Plan.Reached(fx.t.Context(), fx.topic("mqtt"), edge.Latest)
+			return copier.Reached(fx.t.Context(), &c.Plan, fx.topic("mqtt"), edge.Latest)
 		})
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -110,7 +111,7 @@ func (fx *mqttFixture) settle() {
 	source := fx.topic("mqtt")
 	fx.cloud.until(fx.t, "empty queues", func() bool {
 		for _, c := range fx.up.copiers.all() {
-			if !c.Plan.Reached(fx.t.Context(), source, edge.Latest) {
+			if !copier.Reached(fx.t.Context(), &c.Plan, source, edge.Latest) {
 				return false
 			}
 		}

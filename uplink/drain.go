@@ -63,8 +63,9 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 		}
 
 	case !r.High(): // a pass that is older than the cursor's backlog may still wait for room
-		if source := u.broker.Loaded(name); source != nil && p.Active() && p.CurrentPass(source) != p.Last().Number {
-			return p.Acked(source)
+		source := u.broker.Loaded(name)
+		if source != nil && p.Active() && copier.CurrentPass(p, source) != p.Last().Number {
+			return copier.Acked(p, source)
 		}
 	}
 

@@ -38,7 +38,7 @@ func (u *Uplink) Cursors() *Cursors { return &u.cursors }
 // earlier runs keep their backlog and collect nothing new. It uses only o.Store, o.Logger and o.MaxMessageSize,
 // and blocks on the store.
 func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
-	none := &route.Table{LeftOpen: map[edge.TopicName]copier.Lag{}}
+	none := &route.Table{LeftOpen: map[edge.TopicName]route.Unread{}}
 	c := &Cursors{Broker: b, Logger: o.Logger, Routes: func() *route.Table { return none }}
 	c.Forget = func(edge.TopicName, string) {}
 	c.Unpause = func(ctx context.Context, route string) error { return o.putValue(ctx, pauseKey+route, nil) }
@@ -56,7 +56,8 @@ func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	}
 
 	for _, p := range none.Copiers {
-		none.LeftOpen[p.Queue(priority.Normal)] = p.LeftOpen(context.Background(), b, compressAbove)
+		messages, bytes := copier.LeftOpen(context.Background(), &p, b, compressAbove)
+		none.LeftOpen[p.Queue(priority.Normal)] = route.Unread{Messages: messages, Bytes: bytes}
 	}
 
 	o.URL = ""

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -59,7 +60,7 @@ func (f *forwarder) awaitsCopies(ctx context.Context) bool {
 	c := f.up.copiers.find(f.name)
 	source := f.link.broker.Loaded(f.sourceName())
 
-	return c != nil && source != nil && !c.Plan.Reached(ctx, source, edge.Latest)
+	return c != nil && source != nil && !copier.Reached(ctx, &c.Plan, source, edge.Latest)
 }
 
 // leavingForwarders returns the forwarders that send their lingering messages when t replaces the current routes. No

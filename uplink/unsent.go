@@ -94,7 +94,7 @@ func countUncopied(store edge.StoreView) (total int64, err error) {
 	}
 
 	for i := range plans {
-		n, err := plans[i].CountUncopied(store)
+		n, err := copier.CountUncopied(&plans[i], store)
 		if err != nil {
 			return 0, err
 		}

@@ -18,6 +18,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
@@ -288,18 +289,18 @@ func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes in
 	return t.Subscriptions().BacklogMessages(ctx, c.subscription()), t.SubscriptionStats(c.subscription()).BacklogBytes
 }
 
-// Unread returns the part of a queue's backlog that still waits in its source; see copier.Plan.Unread, which needs a
+// Unread returns the part of a queue's backlog that still waits in its source; see copier.Unread, which needs a
 // loaded source, and route.Table.LeftOpen. It returns zeros for other topics. It does not block.
 func Unread(b *broker.Broker, routes *route.Table, queue edge.TopicName) (messages, bytes int64) {
 	for _, p := range routes.Copiers {
 		if source := b.Loaded(p.Source); source != nil && p.Queue(priority.Normal) == queue {
-			messages, bytes = p.Unread(source)
+			messages, bytes = copier.Unread(&p, source)
 		}
 	}
 
 	open := routes.LeftOpen[queue] // a reread includes these messages
 
-	return max(messages, open.Unread), max(bytes, open.UnreadBytes)
+	return max(messages, open.Messages), max(bytes, open.Bytes)
 }
 
 // suspendedCursors returns the suspended cursors of t that may have a backlog, or the cursors of a queue.

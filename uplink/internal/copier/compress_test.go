@@ -177,7 +177,7 @@ func TestAlarmsAreNotBatchedAndDoNotWaitForAnOpenBatch(t *testing.T) {
 func TestCrashThatMovesBatchBoundariesLosesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newBacklogFixture(t)
-		saved := fx.plan.Acked(fx.source)
+		saved := Acked(&fx.plan, fx.source)
 
 		// A short batch is synced. The power fails before the cursor is saved and before more readings are copied.
 		fx.sendMany("a", 50)

@@ -111,8 +111,8 @@ func (c *Copier) fillQueues(ctx context.Context, source *topic.Topic, progress f
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	current := c.Plan.CurrentPass(source)
-	acked := c.Plan.Acked(source)
+	current := CurrentPass(&c.Plan, source)
+	acked := Acked(&c.Plan, source)
 	c.normal.wake = make(chan struct{}, 1)
 	c.high.wake = make(chan struct{}, 1)
 	c.highDone.Store(&point{at: edge.Earliest})
@@ -140,7 +140,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 		}
 
 		if pass.Number > current {
-			err := source.Subscriptions().Rewind(ctx, c.Plan.Subscription(), pass.After, pass.attachment())
+			err := source.Subscriptions().Rewind(ctx, c.Plan.Subscription(), pass.After, attachment(&pass))
 			if err != nil {
 				return err
 			}
@@ -150,7 +150,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 		}
 
 		w := writer{Copier: c, source: source, pass: i, progress: progress}
-		if err := w.run(ctx, c.Plan.Acked(source)); err != nil {
+		if err := w.run(ctx, Acked(&c.Plan, source)); err != nil {
 			return err
 		}
 	}
@@ -162,7 +162,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 func (c *Copier) fillHigh(ctx context.Context, source *topic.Topic, current uint64, acked edge.Position) error {
 	for i, pass := range c.Plan.Passes {
 		if pass.Number > 0 && pass.Number >= current && pass.Filters.Has(priority.High) {
-			after := c.Plan.start(i, priority.High)
+			after := c.Plan.Start(i, priority.High)
 			if pass.Number == current {
 				after = edge.Max(after, acked)
 			}
@@ -187,14 +187,15 @@ func (c *Copier) setHighDone(p point) {
 }
 
 // Acked returns the position up to which the copier's cursor has acknowledged the source in its current pass.
-func (p *Plan) Acked(source *topic.Topic) edge.Position {
+func Acked(p *Plan, source *topic.Topic) edge.Position {
 	return source.Subscriptions().SystemCursors(p.Subscription())[p.Subscription()].MarkDelete
 }
 
-func (p *Pass) attachment() []byte { return strconv.AppendUint(nil, p.Number, 10) }
+// attachment returns what the cursor stores while it is in a pass.
+func attachment(p *Pass) []byte { return strconv.AppendUint(nil, p.Number, 10) }
 
 // CurrentPass returns the number of the pass that the copier's cursor is in, or 0 if it has begun none.
-func (p *Plan) CurrentPass(source *topic.Topic) uint64 {
+func CurrentPass(p *Plan, source *topic.Topic) uint64 {
 	state := source.Subscriptions().SystemCursors(p.Subscription())[p.Subscription()]
 	number, _ := strconv.ParseUint(string(state.Attachment), 10, 64) // a new cursor has none
 	return number
@@ -202,7 +203,7 @@ func (p *Plan) CurrentPass(source *topic.Topic) uint64 {
 
 // OldestUnsent returns the number of the first pass that is unfinished or has copies in a queue's backlog, or 0 if that
 // is unknown. It blocks on the store.
-func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
+func OldestUnsent(ctx context.Context, p *Plan, b *broker.Broker) uint64 {
 	oldest := p.Last().Number
 	for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} {
 		t, err := b.Open(ctx, name, broker.MustExist)
@@ -211,7 +212,7 @@ func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
 		case err != nil:
 			return 0
 		case name == p.Source:
-			oldest = p.CurrentPass(t)
+			oldest = CurrentPass(p, t)
 		default:
 			for subscription := range t.Subscriptions().SystemCursors("") {
 				if next, _ := t.Subscriptions().Unacked(ctx, subscription, edge.Earliest, 1); len(next) > 0 {
@@ -227,12 +228,12 @@ func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
 }
 
 // Reached reports whether the copier has done all its work up to a position of the source.
-func (p *Plan) Reached(ctx context.Context, source *topic.Topic, upTo edge.Position) bool {
+func Reached(ctx context.Context, p *Plan, source *topic.Topic, upTo edge.Position) bool {
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return !p.Active()
 	}
 
-	return p.CurrentPass(source) == p.Last().Number &&
+	return CurrentPass(p, source) == p.Last().Number &&
 		acknowledged(ctx, source, p.Subscription(), edge.Min(upTo, p.Last().UpTo))
 }
 
@@ -295,7 +296,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 			continue
 		}
 
-		start := c.Plan.start(i, high)
+		start := c.Plan.Start(i, high)
 		if i == read.pass {
 			start = edge.Max(start, read.at)
 		}

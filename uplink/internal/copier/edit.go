@@ -20,7 +20,7 @@ type Edit struct {
 	Wants []Want
 	// End returns the position of the last entry that the former filters apply to.
 	End func(source edge.TopicName) edge.Position
-	// OldestUnsent is Plan.OldestUnsent.
+	// OldestUnsent is copier.OldestUnsent.
 	OldestUnsent func(*Plan) uint64
 	// IsDrained reports whether a route without a filter has the source and the target of a plan.
 	IsDrained func(*Plan) bool

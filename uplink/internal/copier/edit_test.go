@@ -41,7 +41,7 @@ func TestCopierOfARemovedRouteFinishesItsPassAndEnds(t *testing.T) {
 		fx.send("a")
 		fx.wantQueued(priority.Normal, 0)
 
-		if fx.copier.MayCopy(priority.Normal) || !fx.plan.Reached(t.Context(), fx.source, edge.Latest) {
+		if fx.copier.MayCopy(priority.Normal) || !Reached(t.Context(), &fx.plan, fx.source, edge.Latest) {
 			t.Error("the copier reports more work")
 		}
 
@@ -77,7 +77,7 @@ func TestPassIsPrunedOnceItsCopiesAreSentAndALaterPassCoversIt(t *testing.T) {
 		fx.stop()
 
 		for _, want := range []string{"a/1, a/#, c", "a/#, c"} {
-			fx.plan.Prune(fx.plan.OldestUnsent(t.Context(), fx.broker), edge.Earliest)
+			fx.plan.Prune(OldestUnsent(t.Context(), &fx.plan, fx.broker), edge.Earliest)
 
 			if got := fx.plan.FiltersSince(0).String(); got != want {
 				t.Errorf("the passes have the filters %q, want %q", got, want)

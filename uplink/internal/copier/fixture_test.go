@@ -235,7 +235,7 @@ func (fx *fixture) reopen() {
 
 // rewind moves the cursor of a stopped copier back, as a crash does that comes before the cursor is saved.
 func (fx *fixture) rewind(to edge.Position) {
-	fx.must(fx.source.Subscriptions().Rewind(fx.t.Context(), fx.plan.Subscription(), to, fx.plan.Last().attachment()))
+	fx.must(fx.source.Subscriptions().Rewind(fx.t.Context(), fx.plan.Subscription(), to, attachment(fx.plan.Last())))
 }
 
 // edit replaces the filters, and starts a copier for the new plan. Without filters, it removes the route.

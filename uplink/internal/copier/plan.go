@@ -134,7 +134,8 @@ type Restore struct {
 	HasNormal, HasHigh bool `json:"-"`
 }
 
-func (r Restore) hasQueue(high bool) bool {
+// HasQueue reports whether the backup has the queue of the given priority.
+func (r Restore) HasQueue(high bool) bool {
 	if high {
 		return r.HasHigh
 	}
@@ -142,14 +143,14 @@ func (r Restore) hasQueue(high bool) bool {
 	return r.HasNormal
 }
 
-// has reports whether an entry came from the backup.
-func (r Restore) has(e *edge.Entry) bool { return r != Restore{} && !r.End.Less(e.Position) }
+// Has reports whether an entry came from the backup.
+func (r Restore) Has(e *edge.Entry) bool { return r != Restore{} && !r.End.Less(e.Position) }
 
 // Subscription returns the name of the copier's subscription.
 func (p *Plan) Subscription() string { return edge.CopierPrefix + p.ID }
 
-// highPrefix, followed by the number of a pass, is the non-durable subscription that reads ahead for the high queue.
-func (p *Plan) highPrefix() string { return p.Subscription() + ":high:" }
+// HighPrefix, followed by the number of a pass, is the non-durable subscription that reads ahead for the high queue.
+func (p *Plan) HighPrefix() string { return p.Subscription() + ":high:" }
 
 // Uses reports whether the copier has routes, and reads a topic through a subscription.
 func (p *Plan) Uses(source edge.TopicName, subscription string) bool {
@@ -157,7 +158,7 @@ func (p *Plan) Uses(source edge.TopicName, subscription string) bool {
 		return false
 	}
 
-	return subscription == p.Subscription() || strings.HasPrefix(subscription, p.highPrefix())
+	return subscription == p.Subscription() || strings.HasPrefix(subscription, p.HighPrefix())
 }
 
 // Queue returns the name of the normal or the high queue.
@@ -207,8 +208,8 @@ func (p *Plan) Last() *Pass { return &p.Passes[len(p.Passes)-1] }
 // Active reports whether the copier has routes. Otherwise it only finishes its passes.
 func (p *Plan) Active() bool { return p.Last().UpTo == edge.Latest }
 
-// copied reports whether a pass before the one at index i has copied a name at a position.
-func (p *Plan) copied(i int, name string, at edge.Position) bool {
+// Copied reports whether a pass before the one at index i has copied a name at a position.
+func (p *Plan) Copied(i int, name string, at edge.Position) bool {
 	for _, earlier := range p.Passes[:i] {
 		if earlier.UpTo.Less(at) {
 			continue
@@ -239,8 +240,8 @@ func (p *Plan) covered(i int, filters Selection) edge.Position {
 	return all
 }
 
-// start returns the position after which the pass at index i may find messages for one queue.
-func (p *Plan) start(i int, high bool) edge.Position {
+// Start returns the position after which the pass at index i may find messages for one queue.
+func (p *Plan) Start(i int, high bool) edge.Position {
 	return edge.Max(p.Passes[i].After, p.covered(i, p.Passes[i].Filters.Of(high)))
 }
 

@@ -93,7 +93,7 @@ func TestRemovedRouteReportsTheRestOfItsReread(t *testing.T) {
 		fx.settle()
 
 		queued := len(fx.queued(priority.Normal))
-		if unread, _ := fx.plan.Unread(fx.source); unread == 0 || queued+int(unread) != storedMessages {
+		if unread, _ := Unread(&fx.plan, fx.source); unread == 0 || queued+int(unread) != storedMessages {
 			t.Errorf("%d messages are queued and %d unread, want %d together", queued, unread, storedMessages)
 		}
 	})

@@ -14,8 +14,8 @@ import (
 // maxCountedBatch bounds the uncompressed bytes of a batch that CountUncopied reads.
 const maxCountedBatch = 32 << 20
 
-// CountUncopied returns the messages of a stopped store that the plan has yet to copy. It blocks on the store.
-func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
+// CountUncopied returns the messages of a stopped store that a plan has yet to copy. It blocks on the store.
+func CountUncopied(p *Plan, store edge.StoreView) (n int64, err error) {
 	cursors, err := store.Cursors(p.Source)
 	cursor, exists := cursors[p.Subscription()]
 	if err != nil || !exists {
@@ -66,7 +66,7 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 				// an unreadable key is not copied
 				selected, high := pass.Filters.Selects(string(m.Key))
 				queued := !lastCopied[stream{producerName(pass.Number), high}].Less(e.Position)
-				if selected && !queued && !p.copied(i, string(m.Key), e.Position) {
+				if selected && !queued && !p.Copied(i, string(m.Key), e.Position) {
 					n++
 				}
 
@@ -83,12 +83,12 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 
 // Unread returns what the ended passes have yet to read for the normal queue, if one of them is in a reread. Their
 // filters may select only some of it. Other copies never wait for room. It needs no running copier, and does not block.
-func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
+func Unread(p *Plan, source *topic.Topic) (messages, bytes int64) {
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return 0, 0
 	}
 
-	current := p.CurrentPass(source)
+	current := CurrentPass(p, source)
 	ledgers := source.Ledgers()
 	from := edge.Latest
 	upTo := edge.Earliest
@@ -99,9 +99,9 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 			continue
 		}
 
-		start := p.start(i, priority.Normal)
+		start := p.Start(i, priority.Normal)
 		if pass.Number == current {
-			start = edge.Max(start, p.Acked(source))
+			start = edge.Max(start, Acked(p, source))
 		}
 
 		if start.Less(pass.Stored) && ledgers.BytesBetween(start, pass.Stored) > 0 {
@@ -119,21 +119,21 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 	return ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from), ledgers.BytesBetween(from, upTo)
 }
 
-// LeftOpen returns the part of the source that may have been in an open batch when the process ended, as Lag.Unread
-// and Lag.UnreadBytes. above is Compression.Above. No copier may have run since the start. It blocks on the store.
-func (p *Plan) LeftOpen(ctx context.Context, b *broker.Broker, above int64) (lag Lag) {
+// LeftOpen returns the part of the source that may have been in an open batch when the process ended.
+// above is Compression.Above. No copier may have run since the start. It blocks on the store.
+func LeftOpen(ctx context.Context, p *Plan, b *broker.Broker, above int64) (messages, bytes int64) {
 	queue, err := b.Open(ctx, p.Queue(priority.Normal), broker.MustExist)
 	if err != nil || queue.Retention().BacklogBytes() <= above {
-		return lag
+		return 0, 0
 	}
 
 	source, err := b.Open(ctx, p.Source, broker.MustExist)
 	if err != nil || !source.Subscriptions().Has(p.Subscription()) {
-		return lag
+		return 0, 0
 	}
 
 	// The queue can be ahead of the cursor.
-	from := p.Acked(source)
+	from := Acked(p, source)
 	last, _ := queue.Ledgers().AtOrBefore(queue.Ledgers().End())
 	if e, err := queue.Entry(ctx, last); err == nil {
 		from = edge.Max(from, Original(&e.Meta))
@@ -141,9 +141,9 @@ func (p *Plan) LeftOpen(ctx context.Context, b *broker.Broker, above int64) (lag
 
 	ledgers := source.Ledgers()
 	if upTo := edge.Min(p.Last().UpTo, ledgers.End()); from.Less(upTo) {
-		lag.Unread = ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from)
-		lag.UnreadBytes = ledgers.BytesBetween(from, upTo)
+		messages = ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from)
+		bytes = ledgers.BytesBetween(from, upTo)
 	}
 
-	return lag
+	return messages, bytes
 }

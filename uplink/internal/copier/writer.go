@@ -112,7 +112,7 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 
 func (w *writer) subscription() string {
 	if w.isHigh {
-		return fmt.Sprint(w.Plan.highPrefix(), w.Plan.Passes[w.pass].Number)
+		return fmt.Sprint(w.Plan.HighPrefix(), w.Plan.Passes[w.pass].Number)
 	}
 
 	return w.Plan.Subscription()
@@ -263,7 +263,7 @@ func (w *writer) acknowledge(consumer *topic.Consumer) error {
 
 	// The entries up to here are copied, so dropping them is no gap.
 	consumer.Ack([]edge.AckID{{Position: s.last}}, true, nil)
-	consumer.SaveAttachment(w.Plan.Passes[w.pass].attachment(), s.nextIndex, nil, nil)
+	consumer.SaveAttachment(attachment(&w.Plan.Passes[w.pass]), s.nextIndex, nil, nil)
 	w.progress()
 
 	return nil
@@ -378,7 +378,7 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 
 	// The queue would discard a whole batch that begins with a duplicate. The duplicate cannot be skipped either,
 	// because only its receipt shows that the earlier copy is synced.
-	isNew := !isDuplicate && !isReread && !w.Plan.Restored.has(e)
+	isNew := !isDuplicate && !isReread && !w.Plan.Restored.Has(e)
 
 	return w.store(e, m, isNew && !w.isHigh)
 }
@@ -387,8 +387,8 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 	restored := w.Plan.Restored
 	isSameRun := e.Meta.Run == restored.Run && w.Plan.Passes[w.pass].Number <= restored.Pass
-	m.KeepsRun = restored.has(e) && isSameRun && restored.hasQueue(w.isHigh) && !w.hasMissed()
-	mayRepeat := restored.has(e) && !m.KeepsRun
+	m.KeepsRun = restored.Has(e) && isSameRun && restored.HasQueue(w.isHigh) && !w.hasMissed()
+	mayRepeat := restored.Has(e) && !m.KeepsRun
 
 	if len(m.Data) < inboxBytes { // it would keep the whole buffer of its read in memory
 		m.Data = bytes.Clone(m.Data)
@@ -502,7 +502,7 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 		isTextKey := name != "" && !binary
 		isForQueue := selected && isHigh == w.isHigh
 
-		return isTextKey && isForQueue && !w.Plan.copied(w.pass, name, e.Position)
+		return isTextKey && isForQueue && !w.Plan.Copied(w.pass, name, e.Position)
 	}
 
 	m = edge.Message{Meta: e.Meta, Data: e.Data}

@@ -21,11 +21,16 @@ type Table struct {
 	Copiers []copier.Plan
 	// QueueFilters names their queues.
 	QueueFilters edge.QueueFilters
-	// LeftOpen has the result of copier.Plan.LeftOpen for each normal queue. It is nil unless the uplink is off.
-	LeftOpen map[edge.TopicName]copier.Lag
+	// LeftOpen has the result of copier.LeftOpen for each normal queue. It is nil unless the uplink is off.
+	LeftOpen map[edge.TopicName]Unread
 
 	queues map[edge.TopicName]*Rule
 	status pattern.Glob // matches the cloud topics of status records; "" if none are sent
+}
+
+// Unread is a part of a queue's backlog that is still in its source.
+type Unread struct {
+	Messages, Bytes int64
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table
