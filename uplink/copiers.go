@@ -19,6 +19,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
@@ -26,7 +27,7 @@ import (
 // QueueSubscription is the subscription through which the queue of an MQTT route is forwarded.
 const QueueSubscription = route.SubscriptionPrefix + route.QueueCursor
 
-// copiersKey is the key of all copier.Plan values in Options.Store, as JSON.
+// copiersKey is the key of all plan.Plan values in Options.Store, as JSON.
 const copiersKey = "uplink/copiers"
 
 // copierSet keeps the plans of the MQTT routes' copiers, and runs them.
@@ -37,7 +38,7 @@ type copierSet struct {
 	// editMu is held while the routes change or a topic is deleted. It guards the next four fields, which the
 	// goroutines of start may use too, because an edit stops them first.
 	editMu       sync.Mutex
-	plans, saved []copier.Plan
+	plans, saved []plan.Plan
 	cancel       context.CancelFunc // nil before start
 	done         chan struct{}      // closed when the goroutines of start have ended
 
@@ -72,8 +73,8 @@ func (cs *copierSet) load() error {
 }
 
 // decodePlans decodes the value of copiersKey, which may be nil.
-func decodePlans(value []byte) (plans []copier.Plan, ok bool) {
-	isEmpty := func(p copier.Plan) bool { return len(p.Passes) == 0 }
+func decodePlans(value []byte) (plans []plan.Plan, ok bool) {
+	isEmpty := func(p plan.Plan) bool { return len(p.Passes) == 0 }
 	if value != nil && (json.Unmarshal(value, &plans) != nil || slices.ContainsFunc(plans, isEmpty)) {
 		return nil, false
 	}
@@ -86,7 +87,7 @@ func decodePlans(value []byte) (plans []copier.Plan, ok bool) {
 func StoredQueueFilters(get func(key string) ([]byte, error)) edge.QueueFilters {
 	value, _ := get(copiersKey) // without the plans, each queue is named by its first filter
 	plans, _ := decodePlans(value)
-	return copier.QueueFilters(plans)
+	return plan.QueueFilters(plans)
 }
 
 // save makes the plans durable if they have changed.
@@ -112,7 +113,7 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) error {
 }
 
 // prepareFrom is like prepare, but starts from a modified copy of cs.plans.
-func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []copier.Plan) (err error) {
+func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []plan.Plan) (err error) {
 	open := func(name edge.TopicName) (*topic.Topic, bool) {
 		source, openErr := cs.broker.Open(ctx, name, broker.MustExist)
 		if openErr != nil && !errors.Is(openErr, edge.ErrTopicNotFound) {
@@ -141,8 +142,8 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 		}
 	}
 
-	edit := copier.Edit{Wants: t.Wants(), End: end, IsDrained: t.SendsQueuesOf}
-	edit.OldestUnsent = func(p *copier.Plan) uint64 { return copier.OldestUnsent(ctx, p, cs.broker) }
+	edit := plan.Edit{Wants: t.Wants(), End: end, IsDrained: t.SendsQueuesOf}
+	edit.OldestUnsent = func(p *plan.Plan) uint64 { return copier.OldestUnsent(ctx, p, cs.broker) }
 	plans = edit.Apply(plans)
 
 	for i := len(cs.plans); i < len(plans); i++ {
@@ -157,7 +158,7 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 
 	if cs.opts.Restored && cs.cancel == nil { // the first start
 		for i := range plans {
-			r := copier.Restore{End: end(plans[i].Source)}
+			r := plan.Restore{End: end(plans[i].Source)}
 			if source, ok := open(plans[i].Source); ok && i < len(cs.plans) {
 				if last, err := source.Entry(ctx, r.End); err == nil { // an empty ledger has none
 					r.Run = last.Meta.Run
@@ -178,7 +179,7 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 
 // hasLostPlans reports whether a source has no plan, although a copier has begun a pass on it.
 func (cs *copierSet) hasLostPlans(source *topic.Topic) bool {
-	if slices.ContainsFunc(cs.plans, func(p copier.Plan) bool { return p.Source == source.Name() }) {
+	if slices.ContainsFunc(cs.plans, func(p plan.Plan) bool { return p.Source == source.Name() }) {
 		return false
 	}
 
@@ -199,7 +200,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 	cs.failure.Store(nil)
 	cs.plans = t.Copiers
 	_ = cs.save(ctx) // a full disk must not prevent an edit; no copier runs until start has saved the plans
-	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
+	cs.eachSource(ctx, func(p *plan.Plan, source *topic.Topic) error {
 		source.Retention().ExpectReread(p.Subscription())
 		if !p.Active() {
 			return nil
@@ -212,7 +213,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 	publish()
 	cursors.BindAll(ctx)
 	cs.plans = slices.Clone(cs.plans) // those of t must not change
-	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
+	cs.eachSource(ctx, func(p *plan.Plan, source *topic.Topic) error {
 		source.RoutesChanged()
 		p.Passes = slices.Clone(p.Passes)
 		p.Prune(copier.OldestUnsent(ctx, p, cs.broker), source.Ledgers().Start())
@@ -239,7 +240,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 }
 
 // eachSource calls do for each plan whose source exists, and logs its errors.
-func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topic.Topic) error) {
+func (cs *copierSet) eachSource(ctx context.Context, do func(*plan.Plan, *topic.Topic) error) {
 	for i := range cs.plans {
 		p := &cs.plans[i]
 		err := cs.broker.WithTopic(ctx, p.Source, broker.MustExist, func(source *topic.Topic) error {
@@ -547,7 +548,7 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 }
 
 // copierEffects describes the filters of t that start with the stored messages. former are the plans before the edit.
-func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {
+func copierEffects(b *broker.Broker, former []plan.Plan, t *route.Table) (effects []string) {
 	for i, p := range t.Copiers {
 		isNew := i >= len(former) || p.Last().Number != former[i].Last().Number
 		if !isNew || !b.Exists(p.Source) {
@@ -571,10 +572,10 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 
 // unselectedEffects describes the routes with From in t that continue where an MQTT route ends, and so skip the stored
 // messages that it has not selected. former are the plans before the edit.
-func unselectedEffects(former []copier.Plan, t *route.Table) (effects []string) {
+func unselectedEffects(former []plan.Plan, t *route.Table) (effects []string) {
 	for _, p := range former {
 		filters := p.Last().Filters
-		if p.Active() && t.SendsQueuesOf(&p) && !filters.Covers(copier.Filter{Match: "#"}) {
+		if p.Active() && t.SendsQueuesOf(&p) && !filters.Covers(plan.Filter{Match: "#"}) {
 			effects = append(effects, fmt.Sprintf("the route that replaces %s does not send the stored messages of "+
 				`other MQTT topics; they are sent if you first reload with mqtt: "#"`, filters))
 		}
@@ -585,20 +586,20 @@ func unselectedEffects(former []copier.Plan, t *route.Table) (effects []string) 
 
 // priorityEffects describes the filters of t whose new messages can overtake their own backlog, because they go to
 // another queue. former are the plans before the edit. It blocks on the store.
-func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {
+func priorityEffects(ctx context.Context, b *broker.Broker, former []plan.Plan, t *route.Table) (effects []string) {
 	for i, p := range t.Copiers {
 		if !p.Active() {
 			continue
 		}
 
-		var before copier.Selection
+		var before plan.Selection
 		if i < len(former) && former[i].Active() {
 			before = former[i].Last().Filters
 		}
 
 		now := p.Last().Filters
 
-		var changed copier.Selection
+		var changed plan.Selection
 		for _, f := range now.Of(priority.High) {
 			if !before.Of(priority.High).Covers(f) &&
 				backlogFilters(ctx, b, former, t, &p, priority.Normal).Overlaps(f) {
@@ -624,8 +625,8 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 
 // backlogFilters returns the filters of one priority that may have left a backlog for the source and target of p.
 func backlogFilters(
-	ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table, p *copier.Plan, high bool,
-) (all copier.Selection) {
+	ctx context.Context, b *broker.Broker, former []plan.Plan, t *route.Table, p *plan.Plan, high bool,
+) (all plan.Selection) {
 	target := p.Last().Target
 	for i, old := range former {
 		sameTarget := old.Source == p.Source && t.Copiers[i].Last().Target == target
@@ -636,14 +637,14 @@ func backlogFilters(
 
 	source, err := b.Open(ctx, p.Source, broker.MustExist)
 	if err == nil && binding.HasLeftover(ctx, t, source, target, high) {
-		all = append(all, copier.Filter{Match: "#"})
+		all = append(all, plan.Filter{Match: "#"})
 	}
 
 	return all
 }
 
 // isCopying reports whether messages may be on their way into the queues of a plan.
-func isCopying(ctx context.Context, b *broker.Broker, p *copier.Plan) bool {
+func isCopying(ctx context.Context, b *broker.Broker, p *plan.Plan) bool {
 	source := b.Loaded(p.Source)
 	return source != nil && source.Subscriptions().BacklogMessages(ctx, p.Subscription()) > 0
 }
@@ -659,6 +660,6 @@ func queuedMessages(ctx context.Context, b *broker.Broker, name edge.TopicName) 
 }
 
 // wasActive reports whether a queue belongs to one of the plans, and that has routes.
-func wasActive(plans []copier.Plan, queue edge.TopicName) bool {
-	return slices.ContainsFunc(plans, func(p copier.Plan) bool { return p.Active() && p.HasQueue(queue) })
+func wasActive(plans []plan.Plan, queue edge.TopicName) bool {
+	return slices.ContainsFunc(plans, func(p plan.Plan) bool { return p.Active() && p.HasQueue(queue) })
 }

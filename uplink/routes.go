@@ -11,7 +11,7 @@ import (
 	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
-	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
@@ -54,7 +54,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 
 // applyRoutesLocked makes t the current table, with the plans that follow from the given ones, and returns the
 // forwarders that this stops. It needs copiers.editMu.
-func (u *Uplink) applyRoutesLocked(t *route.Table, plans []copier.Plan) (stopping []*forwarder, err error) {
+func (u *Uplink) applyRoutesLocked(t *route.Table, plans []plan.Plan) (stopping []*forwarder, err error) {
 	u.copiers.stop()
 
 	var leaving []*forwarder
@@ -227,7 +227,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	}
 
 	if strings.HasPrefix(subscription, edge.CopierPrefix) {
-		uses := func(p copier.Plan) bool { return p.Uses(topic, subscription) }
+		uses := func(p plan.Plan) bool { return p.Uses(topic, subscription) }
 		active := u != nil && slices.ContainsFunc(u.routes.Load().Copiers, uses)
 		return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: active, Owner: "an mqtt route"}
 	}

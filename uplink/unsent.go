@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/progress"
 	"wayside/uplink/internal/route"
 )
@@ -88,7 +89,7 @@ func countUncopied(store edge.StoreView) (total int64, err error) {
 		return 0, err
 	}
 
-	var plans []copier.Plan
+	var plans []plan.Plan
 	if err := json.Unmarshal(value, &plans); err != nil {
 		return 0, err
 	}

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -17,7 +18,7 @@ const firstBatched = 4
 
 // newBacklogFixture returns a fixture whose normal queue has just enough backlog for further copies to be compressed.
 func newBacklogFixture(t *testing.T) *fixture {
-	fx := newFixture(t, Filter{Match: "#"}, Filter{Match: "alarm", High: true})
+	fx := newFixture(t, plan.Filter{Match: "#"}, plan.Filter{Match: "alarm", High: true})
 	fx.sendMany("a", firstBatched)
 	fx.settle()
 

@@ -14,13 +14,14 @@ import (
 	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 )
 
-// Copier carries out a Plan. Its exported fields must be set before Run, and not be changed afterwards.
+// Copier carries out a plan. Its exported fields must be set before Run, and not be changed afterwards.
 type Copier struct {
-	Plan   Plan
+	Plan   plan.Plan
 	Broker *broker.Broker
 	Logger *slog.Logger
 	// Entries decompresses batches, up to MaxUncompressedSize bytes.
@@ -28,7 +29,7 @@ type Copier struct {
 	MaxUncompressedSize int
 	// Unreadable counts the messages that are skipped because their keys cannot be read.
 	Unreadable *atomic.Int64
-	// Repeated counts the possible duplicates; see Restore.
+	// Repeated counts the possible duplicates; see plan.Restore.
 	Repeated *Repeats
 	// UnsyncedBytes is the size of the copies that wait for a sync. All copiers share it.
 	UnsyncedBytes *atomic.Int64
@@ -187,15 +188,15 @@ func (c *Copier) setHighDone(p point) {
 }
 
 // Acked returns the position up to which the copier's cursor has acknowledged the source in its current pass.
-func Acked(p *Plan, source *topic.Topic) edge.Position {
+func Acked(p *plan.Plan, source *topic.Topic) edge.Position {
 	return source.Subscriptions().SystemCursors(p.Subscription())[p.Subscription()].MarkDelete
 }
 
 // attachment returns what the cursor stores while it is in a pass.
-func attachment(p *Pass) []byte { return strconv.AppendUint(nil, p.Number, 10) }
+func attachment(p *plan.Pass) []byte { return strconv.AppendUint(nil, p.Number, 10) }
 
 // CurrentPass returns the number of the pass that the copier's cursor is in, or 0 if it has begun none.
-func CurrentPass(p *Plan, source *topic.Topic) uint64 {
+func CurrentPass(p *plan.Plan, source *topic.Topic) uint64 {
 	state := source.Subscriptions().SystemCursors(p.Subscription())[p.Subscription()]
 	number, _ := strconv.ParseUint(string(state.Attachment), 10, 64) // a new cursor has none
 	return number
@@ -203,7 +204,7 @@ func CurrentPass(p *Plan, source *topic.Topic) uint64 {
 
 // OldestUnsent returns the number of the first pass that is unfinished or has copies in a queue's backlog, or 0 if that
 // is unknown. It blocks on the store.
-func OldestUnsent(ctx context.Context, p *Plan, b *broker.Broker) uint64 {
+func OldestUnsent(ctx context.Context, p *plan.Plan, b *broker.Broker) uint64 {
 	oldest := p.Last().Number
 	for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} {
 		t, err := b.Open(ctx, name, broker.MustExist)
@@ -228,7 +229,7 @@ func OldestUnsent(ctx context.Context, p *Plan, b *broker.Broker) uint64 {
 }
 
 // Reached reports whether the copier has done all its work up to a position of the source.
-func Reached(ctx context.Context, p *Plan, source *topic.Topic, upTo edge.Position) bool {
+func Reached(ctx context.Context, p *plan.Plan, source *topic.Topic, upTo edge.Position) bool {
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return !p.Active()
 	}

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -17,7 +18,7 @@ import (
 
 func TestQueueGetsTheSelectedMessagesOnceAndInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a/#", Except: []string{"a/debug/#"}}, Filter{Match: "+/1"})
+		fx := newFixture(t, plan.Filter{Match: "a/#", Except: []string{"a/debug/#"}}, plan.Filter{Match: "+/1"})
 		fx.send("a/1", "b/2", "a/debug/x", "b/1", "a", "$SYS/1", "a/2")
 
 		fx.wantQueued(priority.Normal, 0, 3, 4, 6)
@@ -28,7 +29,7 @@ func TestQueueGetsTheSelectedMessagesOnceAndInOrder(t *testing.T) {
 
 func TestHighFilterTakesItsMessagesOutOfTheNormalQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "+/alarm", High: true}, Filter{Match: "a/#"})
+		fx := newFixture(t, plan.Filter{Match: "+/alarm", High: true}, plan.Filter{Match: "a/#"})
 		fx.send("a/1", "a/alarm", "b/alarm", "a/2")
 
 		fx.wantQueued(priority.Normal, 0, 3)
@@ -38,7 +39,7 @@ func TestHighFilterTakesItsMessagesOutOfTheNormalQueue(t *testing.T) {
 
 func TestBatchOfAClientIsSplitByItsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"}, Filter{Match: "alarm", High: true})
+		fx := newFixture(t, plan.Filter{Match: "a"}, plan.Filter{Match: "alarm", High: true})
 		fx.sendBatch("a", "b", "alarm", "a")
 		fx.sendBatch("b", "b")
 		fx.sendBatch("a", "a")
@@ -50,7 +51,7 @@ func TestBatchOfAClientIsSplitByItsKeys(t *testing.T) {
 
 func TestDownlinkLocalAndUnnamedMessagesAreNotCopied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "#"})
+		fx := newFixture(t, plan.Filter{Match: "#"})
 
 		for _, header := range []*pulsarpb.MessageMetadata{
 			{},
@@ -71,7 +72,7 @@ func TestDownlinkLocalAndUnnamedMessagesAreNotCopied(t *testing.T) {
 
 func TestUnreadableKeysAreCountedOnceForBothQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "#"}, Filter{Match: "alarm", High: true})
+		fx := newFixture(t, plan.Filter{Match: "#"}, plan.Filter{Match: "alarm", High: true})
 		encrypted := &pulsarpb.MessageMetadata{
 			NumMessagesInBatch: new(int32(3)),
 			EncryptionKeys:     []*pulsarpb.EncryptionKeys{{Key: new("name"), Value: []byte("key")}},
@@ -89,7 +90,7 @@ func TestUnreadableKeysAreCountedOnceForBothQueues(t *testing.T) {
 
 func TestSourceKeepsAMessageUntilItsCopyIsSynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"}, Filter{Match: "alarm", High: true})
+		fx := newFixture(t, plan.Filter{Match: "a"}, plan.Filter{Match: "alarm", High: true})
 		fx.send("a", "alarm")
 		fx.settle()
 
@@ -108,7 +109,7 @@ func TestSourceKeepsAMessageUntilItsCopyIsSynced(t *testing.T) {
 
 func TestCrashBeforeTheCursorIsSavedRepeatsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"}, Filter{Match: "alarm", High: true})
+		fx := newFixture(t, plan.Filter{Match: "a"}, plan.Filter{Match: "alarm", High: true})
 		fx.send("a", "alarm")
 		fx.settle()
 
@@ -124,7 +125,7 @@ func TestCrashBeforeTheCursorIsSavedRepeatsNothing(t *testing.T) {
 
 func TestFullStoreStopsTheCopierAndLosesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"})
+		fx := newFixture(t, plan.Filter{Match: "a"})
 		fx.send("a")
 		fx.settle()
 
@@ -146,7 +147,7 @@ func TestFullStoreStopsTheCopierAndLosesNothing(t *testing.T) {
 
 func TestAdmittedMessagesAreCopiedIntoAFullQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"})
+		fx := newFixture(t, plan.Filter{Match: "a"})
 		fx.sendMany("a", 20)
 		fx.flush()
 
@@ -162,7 +163,7 @@ func TestAdmittedMessagesAreCopiedIntoAFullQueue(t *testing.T) {
 
 func TestCopiesOfRestoredMessagesCountAsPossibleDuplicates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fx := newFixture(t, Filter{Match: "a"})
+		fx := newFixture(t, plan.Filter{Match: "a"})
 		fx.stop()
 		fx.send("a", "b", "a")
 
@@ -190,7 +191,7 @@ func runRandomSteps(t *testing.T, rng *rand.Rand) {
 	names := []string{"a", "b", "c"}
 	routes := map[string]bool{"a": priority.Normal}
 	want := map[bool][]int{}
-	fx := newFixture(t, Filter{Match: "a"})
+	fx := newFixture(t, plan.Filter{Match: "a"})
 
 	var uncopied []string // the name of each message, or "" once it is queued
 
@@ -203,14 +204,14 @@ func runRandomSteps(t *testing.T, rng *rand.Rand) {
 		case 2, 3:
 			time.Sleep(time.Duration(rng.IntN(1500)) * time.Millisecond)
 		case 4:
-			var filters []Filter
+			var filters []plan.Filter
 
 			clear(routes)
 
 			for _, i := range rng.Perm(len(names))[:rng.IntN(len(names)+1)] {
 				high := rng.IntN(3) == 2
 				routes[names[i]] = high
-				filters = append(filters, Filter{Match: names[i], High: high})
+				filters = append(filters, plan.Filter{Match: names[i], High: high})
 			}
 
 			fx.edit(filters...)

@@ -1,12 +1,8 @@
 // Package copier copies the messages that MQTT routes select from a source topic into queues, which the uplink
 // forwards like any topic. The source is only read.
 //
-// There is one [Plan] for each source and cloud target. It names a normal and a high queue, and lists passes. A pass
-// copies the messages of one set of filters. An edit ends the current pass at the end of the source and adds a new one,
-// which rereads the stored messages and skips those that an earlier pass selects. So a finished pass is a mark: it says
-// which names were copied, and up to which position.
-//
-// A [Copier] works through the passes in order, as a durable consumer of the source. It copies each message once:
+// A [plan.Plan] names a normal and a high queue, and lists passes, each with one set of filters. A [Copier] works
+// through the passes in order, as a durable consumer of the source. It copies each message once:
 //
 //  1. A plan is saved before a copier uses it, and no copier runs while its plan changes.
 //  2. Each pass has its own producer name, and the sequence ID of a copy follows from the position of its original.

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 	"wayside/wire"
@@ -49,7 +50,7 @@ type fixture struct {
 	sensor *inproc.Producer
 	sent   int
 
-	plan     Plan
+	plan     plan.Plan
 	copier   *Copier
 	cancel   context.CancelFunc
 	result   chan error // receives the result of Run; nil while no copier runs
@@ -77,7 +78,7 @@ func (s fillableStore) Stats() edge.StoreStats {
 	return stats
 }
 
-func newFixture(t *testing.T, filters ...Filter) *fixture {
+func newFixture(t *testing.T, filters ...plan.Filter) *fixture {
 	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	fx.openBroker()
 	t.Cleanup(fx.close)
@@ -239,15 +240,15 @@ func (fx *fixture) rewind(to edge.Position) {
 }
 
 // edit replaces the filters, and starts a copier for the new plan. Without filters, it removes the route.
-func (fx *fixture) edit(filters ...Filter) {
+func (fx *fixture) edit(filters ...plan.Filter) {
 	fx.stop()
 
-	e := Edit{End: func(edge.TopicName) edge.Position { return fx.source.Ledgers().End() }}
+	e := plan.Edit{End: func(edge.TopicName) edge.Position { return fx.source.Ledgers().End() }}
 	if len(filters) > 0 {
-		e.Wants = []Want{{Source: fx.source.Name(), Target: topicName(fx.t, "out"), Filters: filters}}
+		e.Wants = []plan.Want{{Source: fx.source.Name(), Target: topicName(fx.t, "out"), Filters: filters}}
 	}
 
-	var former []Plan
+	var former []plan.Plan
 	if fx.plan.ID != "" {
 		former = append(former, fx.plan)
 	}

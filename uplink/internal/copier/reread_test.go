@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 
 	"wayside/edge/catalog"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 )
 
@@ -49,7 +50,7 @@ const (
 
 // newRereadFixture returns a fixture with storedMessages of the name "old", which its filter does not select.
 func newRereadFixture(t *testing.T) *fixture {
-	fx := newFixture(t, Filter{Match: "a"})
+	fx := newFixture(t, plan.Filter{Match: "a"})
 	fx.sendMany("old", storedMessages)
 	fx.settle()
 	fx.setQuota(rereadQuota, catalog.QuotaEvict)
@@ -60,7 +61,7 @@ func newRereadFixture(t *testing.T) *fixture {
 func TestRereadWaitsForRoomAndLetsAlarmsPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newRereadFixture(t)
-		fx.edit(Filter{Match: "old"}, Filter{Match: "alarm", High: true})
+		fx.edit(plan.Filter{Match: "old"}, plan.Filter{Match: "alarm", High: true})
 		fx.send("alarm")
 		fx.wantQueued(priority.High, storedMessages)
 
@@ -88,7 +89,7 @@ func TestRereadWaitsForRoomAndLetsAlarmsPass(t *testing.T) {
 func TestRemovedRouteReportsTheRestOfItsReread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newRereadFixture(t)
-		fx.edit(Filter{Match: "old"})
+		fx.edit(plan.Filter{Match: "old"})
 		fx.edit()
 		fx.settle()
 
@@ -102,7 +103,7 @@ func TestRemovedRouteReportsTheRestOfItsReread(t *testing.T) {
 func TestRereadThatCannotWaitRecordsItsDropsAsAGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newRereadFixture(t)
-		fx.edit(Filter{Match: "old", High: true})
+		fx.edit(plan.Filter{Match: "old", High: true})
 		fx.settle()
 
 		gaps := fx.copier.Consumer().Gaps()

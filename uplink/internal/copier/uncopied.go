@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 	"wayside/wire"
 )
@@ -15,7 +16,7 @@ import (
 const maxCountedBatch = 32 << 20
 
 // CountUncopied returns the messages of a stopped store that a plan has yet to copy. It blocks on the store.
-func CountUncopied(p *Plan, store edge.StoreView) (n int64, err error) {
+func CountUncopied(p *plan.Plan, store edge.StoreView) (n int64, err error) {
 	cursors, err := store.Cursors(p.Source)
 	cursor, exists := cursors[p.Subscription()]
 	if err != nil || !exists {
@@ -83,7 +84,7 @@ func CountUncopied(p *Plan, store edge.StoreView) (n int64, err error) {
 
 // Unread returns what the ended passes have yet to read for the normal queue, if one of them is in a reread. Their
 // filters may select only some of it. Other copies never wait for room. It needs no running copier, and does not block.
-func Unread(p *Plan, source *topic.Topic) (messages, bytes int64) {
+func Unread(p *plan.Plan, source *topic.Topic) (messages, bytes int64) {
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return 0, 0
 	}
@@ -121,7 +122,7 @@ func Unread(p *Plan, source *topic.Topic) (messages, bytes int64) {
 
 // LeftOpen returns the part of the source that may have been in an open batch when the process ended.
 // above is Compression.Above. No copier may have run since the start. It blocks on the store.
-func LeftOpen(ctx context.Context, p *Plan, b *broker.Broker, above int64) (messages, bytes int64) {
+func LeftOpen(ctx context.Context, p *plan.Plan, b *broker.Broker, above int64) (messages, bytes int64) {
 	queue, err := b.Open(ctx, p.Queue(priority.Normal), broker.MustExist)
 	if err != nil || queue.Retention().BacklogBytes() <= above {
 		return 0, 0

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
 )
 
@@ -16,10 +16,10 @@ import (
 const QueueCursor = "queue"
 
 // FiltersOn returns what an MQTT route selects from a topic. A list selects the same as one route for each filter.
-func (r *Rule) FiltersOn(source edge.TopicName) (filters []copier.Filter) {
+func (r *Rule) FiltersOn(source edge.TopicName) (filters []plan.Filter) {
 	for _, f := range r.MQTT.All() {
 		if slices.Contains(r.Layout.Mapped(f), source) {
-			filters = append(filters, copier.Filter{Match: f, Except: r.Except, High: r.High()})
+			filters = append(filters, plan.Filter{Match: f, Except: r.Except, High: r.High()})
 		}
 	}
 
@@ -38,14 +38,14 @@ func (t *Table) Target(r *Rule, source edge.TopicName) edge.TopicName {
 }
 
 // Wants returns what the MQTT routes select, for each source and target.
-func (t *Table) Wants() (all []copier.Want) {
+func (t *Table) Wants() (all []plan.Want) {
 	for _, r := range t.Routes {
 		for _, source := range r.sources {
 			target := t.Target(r, source)
-			i := slices.IndexFunc(all, func(w copier.Want) bool { return w.Source == source && w.Target == target })
+			i := slices.IndexFunc(all, func(w plan.Want) bool { return w.Source == source && w.Target == target })
 			if i < 0 {
 				i = len(all)
-				all = append(all, copier.Want{Source: source, Target: target})
+				all = append(all, plan.Want{Source: source, Target: target})
 			}
 
 			all[i].Filters = append(all[i].Filters, r.FiltersOn(source)...)
@@ -56,9 +56,9 @@ func (t *Table) Wants() (all []copier.Want) {
 }
 
 // SetCopiers gives the queues of the plans their routes. It must be called before t is shared.
-func (t *Table) SetCopiers(plans []copier.Plan) {
+func (t *Table) SetCopiers(plans []plan.Plan) {
 	t.Copiers = plans
-	t.QueueFilters = copier.QueueFilters(plans)
+	t.QueueFilters = plan.QueueFilters(plans)
 	t.queues = map[edge.TopicName]*Rule{}
 	for i := range plans {
 		for _, high := range []bool{priority.Normal, priority.High} {
@@ -70,7 +70,7 @@ func (t *Table) SetCopiers(plans []copier.Plan) {
 }
 
 // SendsQueuesOf reports whether a route with From has the source and the target of a plan, and so sends its queues.
-func (t *Table) SendsQueuesOf(p *copier.Plan) bool {
+func (t *Table) SendsQueuesOf(p *plan.Plan) bool {
 	return slices.ContainsFunc(t.Match(p.Source), func(r *Rule) bool {
 		return t.Target(r, p.Source) == p.Last().Target
 	})
@@ -78,7 +78,7 @@ func (t *Table) SendsQueuesOf(p *copier.Plan) bool {
 
 // queueRule returns the rule that forwards a queue, or nil. A queue is sent while any MQTT route has its target, or
 // a route with From has its source and target.
-func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
+func (t *Table) queueRule(p *plan.Plan, high bool) *Rule {
 	otherTarget := func(r *Rule) bool { return t.Target(r, p.Source) != p.Last().Target }
 	if from := slices.DeleteFunc(t.Match(p.Source), otherTarget); len(from) > 0 {
 		r := from[0].ForBacklogOnly()

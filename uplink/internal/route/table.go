@@ -9,7 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/pattern"
-	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/plan"
 )
 
 // Table holds the routes and downlinks of an uplink.
@@ -18,7 +18,7 @@ type Table struct {
 	Routes    []*Rule
 	Downlinks []*DownlinkRule
 	// Copiers are the plans of all copiers, also of those that no longer have routes. See SetCopiers.
-	Copiers []copier.Plan
+	Copiers []plan.Plan
 	// QueueFilters names their queues.
 	QueueFilters edge.QueueFilters
 	// LeftOpen has the result of copier.LeftOpen for each normal queue. It is nil unless the uplink is off.

@@ -1,4 +1,4 @@
-package copier
+package plan
 
 import (
 	"slices"
