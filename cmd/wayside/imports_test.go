@@ -91,6 +91,15 @@ var layers = []struct {
 	{"docs/...", nil},
 	{"scripts/...", nil},
 
+	// Routes and plans depend on neither the broker nor the network client, not even through another package.
+	{
+		"uplink/internal/route",
+		[]string{"edge", "edge/pattern/...", "uplink/api", "uplink/internal/plan", "uplink/internal/priority"},
+	},
+	{"uplink/internal/plan", []string{"edge", "edge/pattern/filter", "uplink/internal/priority"}},
+	{"uplink/internal/priority", nil},
+	{"uplink/api", []string{"edge", "edge/units"}},
+
 	// The front ends of the core and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
@@ -259,6 +268,9 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 		{"cmd/wayside/internal/command/toy", "wayside/edge/frontend/toy/api", true},
 		{"boltstore/fsck", "go.etcd.io/bbolt/errors", true},
 		{"uplink", "go.etcd.io/bbolt/errors", false},
+		{"uplink/internal/route", "wayside/uplink/internal/copier", false},
+		{"uplink/internal/plan", "wayside/uplink/internal/remote", false},
+		{"uplink/api", "wayside/uplink/internal/remote", false},
 		{"unlisted", "fmt", false},
 	} {
 		if got := mayImport(c.pkg, c.imported); got != c.want {
