@@ -134,9 +134,9 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []pl
 	for i, p := range plans {
 		source, err := cs.broker.Open(ctx, p.Source, broker.MustExist)
 		if err == nil { // after routes delete, a restored route gets only later messages
-			for _, high := range []bool{priority.Normal, priority.High} {
-				if upTo, ok := binding.Discarded(source, p.Queue(high)); ok {
-					plans[i].Discard(high, upTo)
+			for _, prio := range priority.All() {
+				if upTo, ok := binding.Discarded(source, p.Queue(prio)); ok {
+					plans[i].Discard(prio, upTo)
 				}
 			}
 		}
@@ -273,10 +273,10 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 
 	var all []*runningCopier
 	for _, p := range cs.plans {
-		for _, high := range []bool{priority.Normal, priority.High} {
-			if p.Feeds(p.Queue(high)) {
+		for _, prio := range priority.All() {
+			if p.Feeds(p.Queue(prio)) {
 				// the first copy retries and reports a failure
-				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), broker.CreateIfMissing)
+				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(prio), broker.CreateIfMissing)
 			}
 		}
 
@@ -487,8 +487,13 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copi
 	}
 
 	// The source's losses count once: for the normal queue, unless that has no filter.
+	counting := priority.Normal
+	if !c.Plan.Last().Filters.Has(priority.Normal) {
+		counting = priority.High
+	}
+
 	sub := source.SubscriptionStats(c.Plan.Subscription())
-	if queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(priority.Normal)) {
+	if queue == c.Plan.Queue(counting) {
 		t.Gaps += sub.Gaps
 		for reason, n := range sub.Missing {
 			t.Missing[reason] += n
@@ -534,12 +539,12 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 		}
 
 		filters := p.Last().Filters
-		selected, isHigh := filters.Selects(key)
+		selected, keyPriority := filters.Selects(key)
 		isKeySelected := hasKey && key != "" && selected
-		for _, high := range []bool{priority.Normal, priority.High} {
-			takesKey := isKeySelected && isHigh == high
-			if takesKey || (!hasKey && filters.Has(high)) {
-				queues = append(queues, p.Queue(high))
+		for _, prio := range priority.All() {
+			takesKey := isKeySelected && keyPriority == prio
+			if takesKey || (!hasKey && filters.Has(prio)) {
+				queues = append(queues, p.Queue(prio))
 			}
 		}
 	}
@@ -625,18 +630,18 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []plan.Plan, 
 
 // backlogFilters returns the filters of one priority that may have left a backlog for the source and target of p.
 func backlogFilters(
-	ctx context.Context, b *broker.Broker, former []plan.Plan, t *route.Table, p *plan.Plan, high bool,
+	ctx context.Context, b *broker.Broker, former []plan.Plan, t *route.Table, p *plan.Plan, prio priority.Priority,
 ) (all plan.Selection) {
 	target := p.Last().Target
 	for i, old := range former {
 		sameTarget := old.Source == p.Source && t.Copiers[i].Last().Target == target
-		if sameTarget && (isCopying(ctx, b, &old) || queuedMessages(ctx, b, old.Queue(high)) > 0) {
-			all = append(all, old.FiltersSince(copier.OldestUnsent(ctx, &old, b)).Of(high)...)
+		if sameTarget && (isCopying(ctx, b, &old) || queuedMessages(ctx, b, old.Queue(prio)) > 0) {
+			all = append(all, old.FiltersSince(copier.OldestUnsent(ctx, &old, b)).Of(prio)...)
 		}
 	}
 
 	source, err := b.Open(ctx, p.Source, broker.MustExist)
-	if err == nil && binding.HasLeftover(ctx, t, source, target, high) {
+	if err == nil && binding.HasLeftover(ctx, t, source, target, prio) {
 		all = append(all, plan.Filter{Match: "#"})
 	}
 

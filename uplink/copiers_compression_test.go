@@ -15,6 +15,7 @@ import (
 	"wayside/edge/topic"
 	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -77,7 +78,7 @@ func (fx *mqttFixture) sendBatch(from, to int) {
 
 	// An earlier flush would end a batch wherever the copier happens to be.
 	fx.eventually("the open batch to have all readings", func() bool {
-		return fx.up.copiers.all()[0].Lag(false).Pending == int64(to-from)
+		return fx.up.copiers.all()[0].Lag(priority.Normal).Pending == int64(to-from)
 	})
 	fx.closeBatches()
 
@@ -105,7 +106,7 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 	const total = 1000
 	fx := newMQTTFixture(t,
 		Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull},
-		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: route.PriorityHigh})
+		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: priority.High})
 	now := time.Now()
 	fx.brokerOptions = func(o *broker.Options) {
 		o.Boot = boot
@@ -217,7 +218,7 @@ func TestResultsOfARuleShareABatchWithReadingsAndArriveUnchanged(t *testing.T) {
 	const total = firstCompressed + 60
 	fx := newMQTTFixture(t,
 		Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull},
-		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: route.PriorityHigh})
+		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: priority.High})
 	fx.beginBacklog("a")
 
 	// A single entry of results stays as it is.

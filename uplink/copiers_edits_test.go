@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"wayside/edge/pattern"
+	"wayside/uplink/internal/priority"
 )
 
 func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
@@ -307,7 +308,7 @@ func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture
 func TestRepeatsFromAQueueThatTheBackupLacksAreCounted(t *testing.T) {
 	t.Parallel()
 	fx := restoreUncopied(t, func(fx *mqttFixture) {
-		queue := fx.up.copiers.all()[0].Plan.Queue(false)
+		queue := fx.up.copiers.all()[0].Plan.Queue(priority.Normal)
 		if err := fx.up.broker.Delete(t.Context(), queue, false); err != nil {
 			t.Fatal(err)
 		}

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -155,7 +156,7 @@ func (m *routeModel) apply(routes []Route) {
 			if r.MQTT.Match(key) && !slices.ContainsFunc(r.Except, func(e string) bool {
 				return filter.Match(e, key)
 			}) {
-				high[r.To] = high[r.To] || r.Priority == route.PriorityHigh
+				high[r.To] = high[r.To] || r.Priority == priority.High
 			}
 		}
 
@@ -203,7 +204,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					}
 
 					if rng.IntN(4) == 0 {
-						r.Priority = route.PriorityHigh
+						r.Priority = priority.High
 					}
 
 					routes = append(routes, r, own(r.To))
@@ -386,7 +387,7 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
 	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"},
-		Route{MQTT: "b/alarm", To: "out", Priority: route.PriorityHigh})
+		Route{MQTT: "b/alarm", To: "out", Priority: priority.High})
 	fx.setPaused("b/#", true)
 	fx.send(1, "b/1")
 	fx.send(0, "b/alarm")
@@ -551,7 +552,7 @@ func TestDeletionOfAnUnusedQueueIsNoError(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1")
 	fx.settle()
-	fx.reload(Route{MQTT: "a/#", To: "out", Priority: route.PriorityHigh})
+	fx.reload(Route{MQTT: "a/#", To: "out", Priority: priority.High})
 	fx.eventually("the normal queue and its forwarder to end", func() bool {
 		fx.up.deleteUnused()
 		return len(fx.broker.RouteQueues()) == 1 && len(fx.up.forwarders()) == 1 &&

@@ -53,7 +53,7 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 	case name.IsRouteQueue(): // a backlog that was moved to this target precedes the messages after its end
 		own := u.copiers.find(name)
 		isOlder := own != nil && p.Last().UpTo.Less(own.Plan.Last().UpTo)
-		if isOlder && u.hasUnsent(c, name == own.Plan.Queue(priority.High)) {
+		if isOlder && u.hasUnsent(c, own.Plan.PriorityOf(name)) {
 			return p.Last().UpTo
 		}
 
@@ -73,8 +73,8 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 }
 
 // hasUnsent reports whether one queue of a copier without routes has a backlog, or may still get one.
-func (u *Uplink) hasUnsent(c *runningCopier, high bool) bool {
-	return c.MayCopy(high) || u.oldestUnsent(c.Plan.Queue(high), route.QueueCursor) != edge.Latest
+func (u *Uplink) hasUnsent(c *runningCopier, prio priority.Priority) bool {
+	return c.MayCopy(prio) || u.oldestUnsent(c.Plan.Queue(prio), route.QueueCursor) != edge.Latest
 }
 
 // oldestUnsent returns the position in the source of a cursor's first unacknowledged entry, or edge.Latest if it has

@@ -293,7 +293,7 @@ func (f *forwarder) abandonSend(unsure bool) {
 
 // blocked reports whether a pause, the data cap, the schedule or the wait for NTP stops the route.
 func (f *forwarder) blocked() bool {
-	return f.paused.Load() || f.link.dataCap.BlockedFor(f.route.High()) != "" || f.awaitsNTP()
+	return f.paused.Load() || f.link.dataCap.BlockedFor(f.route.Priority) != "" || f.awaitsNTP()
 }
 
 // rest prepares for the end of the goroutine, and sets the timer that starts it again. It returns false.

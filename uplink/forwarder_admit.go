@@ -54,7 +54,7 @@ func (f *forwarder) admit() *flow.Grant {
 		return nil
 	}
 
-	grant := f.link.window.Request(f.route.High(), f.behind, f.size.need)
+	grant := f.link.window.Request(f.route.Priority, f.behind, f.size.need)
 	if !f.await(grant.Ready, time.Time{}) || f.rateLimitDelay() > 0 { // other topics may have used the rate meanwhile
 		grant.Done()
 		return nil
@@ -105,7 +105,7 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 	// The shortfall is set before the request, so that wakeDataCapWaiters cannot miss it.
 	cost := datacap.WireCost(b.wireSize())
 	f.reporter.shortfall.Store(shortfallTemporary)
-	granted, final := f.link.dataCap.Reserve(cost, f.route.High())
+	granted, final := f.link.dataCap.Reserve(cost, f.route.Priority)
 	switch {
 	case granted:
 		// The producer takes over the reservation.

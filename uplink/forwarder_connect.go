@@ -118,7 +118,7 @@ const openRoundTrips = 3
 // wakes it.
 func (f *forwarder) takeSlot() bool {
 	if f.conn.slot == nil {
-		f.conn.slot = f.link.slots.request(f.route.High(), f.interrupt)
+		f.conn.slot = f.link.slots.request(f.route.Priority, f.interrupt)
 	}
 
 	granted := f.conn.slot.granted.Load()

@@ -10,7 +10,6 @@ import (
 	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/copier"
-	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/progress"
 )
 
@@ -279,7 +278,7 @@ func (re *reporter) status() TopicStatus {
 	// The copier, the backlog and the counters are read in this order, so that no message is missing from all of them.
 	var lag copier.Lag
 	if c != nil {
-		lag = c.Lag(re.name == c.Plan.Queue(priority.High))
+		lag = c.Lag(c.Plan.PriorityOf(re.name))
 	}
 
 	if snap.topic != nil {

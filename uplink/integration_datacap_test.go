@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/priority"
 )
 
 // awaitOnline waits until done returns true. Health must not call the uplink offline meanwhile.
@@ -59,7 +59,7 @@ func TestCloudDrainLeavesDataCapForAlarm(t *testing.T) {
 	o.DataCap = DataCap{Monthly: monthly}
 	o.Routes = []Route{
 		{From: "in-*", To: name + "-{1}"},
-		{From: "alarm", To: name + "-alarm", Priority: route.PriorityHigh},
+		{From: "alarm", To: name + "-alarm", Priority: priority.High},
 	}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()

@@ -24,7 +24,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
-	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/priority"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -146,7 +146,7 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 	for _, shape := range []string{plain, partitioned, high, lingering} {
 		ro := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
 		if shape == high {
-			ro.Priority = route.PriorityHigh
+			ro.Priority = priority.High
 		}
 
 		sc.config.Routes = append(sc.config.Routes, ro)

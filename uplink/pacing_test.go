@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -119,15 +120,15 @@ func TestHighRouteOpensFirstAfterAnOutage(t *testing.T) {
 	fx.awaitDrained("in-a")
 	now := time.Now()
 	consumer := fx.up.forwarders()[0].reporter.load().consumer
-	rank := func(priority route.Priority, failed bool) time.Time {
-		f := &forwarder{stream: stream{link: &fx.up.link, route: &route.Rule{Route: Route{Priority: priority}}}}
+	rank := func(prio priority.Priority, failed bool) time.Time {
+		f := &forwarder{stream: stream{link: &fx.up.link, route: &route.Rule{Route: Route{Priority: prio}}}}
 		f.source.consumer = consumer
 		f.retry.openFailed = failed
 		return f.openRank(now)
 	}
-	high := rank(route.PriorityHigh, true)
-	normal := rank(route.PriorityNormal, false)
-	failed := rank(route.PriorityNormal, true)
+	high := rank(priority.High, true)
+	normal := rank(priority.Normal, false)
+	failed := rank(priority.Normal, true)
 	if !high.Before(normal) || !normal.Before(failed) {
 		t.Errorf("the ranks are %v, %v and %v, want them in this order",
 			high.Sub(now), normal.Sub(now), failed.Sub(now))

@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -24,7 +25,7 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 		o.Clock = read
 		o.Descriptors = visitDescriptors
 		o.DataCap = DataCap{Monthly: monthly}
-		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: priority.High})
 	})
 
 	for range 80 {
@@ -54,11 +55,11 @@ func TestPriorityChangesWithBacklog(t *testing.T) {
 	const each = 500
 	fx := newFixture(t, impatient)
 	routes := slices.Clone(fx.up.opts.Routes)
-	for i, priority := range []route.Priority{route.PriorityHigh, route.PriorityNormal} {
+	for i, prio := range []priority.Priority{priority.High, priority.Normal} {
 		fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(int64(i*each + 100)) })
 		fx.batch("in-a", i*each, (i+1)*each)
 		fx.cloud.frames(t, "out-a", i*each+101)
-		routes[0].Priority = priority
+		routes[0].Priority = prio
 		if err := fx.up.Reload(routes, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -101,7 +102,7 @@ func TestHighSendBeyondDataCapDoesNotHoldBackOthers(t *testing.T) {
 		o.Clock = read
 		o.Descriptors = visitDescriptors
 		o.DataCap = DataCap{Monthly: 1 << 20}
-		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: priority.High})
 	})
 	fx.put("alarm", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	fx.status("alarm", func(s TopicStatus) bool { return strings.Contains(s.Reason, "exceeds the remaining") })
@@ -113,7 +114,7 @@ func TestHighRouteDoesNotWaitForOthersUnderRateLimit(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.RateLimit = 1000
-		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: priority.High})
 	})
 	reserveRate(fx.up.limiter, 10<<20, time.Now()) // as many backlogs do
 
@@ -141,7 +142,7 @@ func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry("first"))
 	fx := &fixture{t: t, store: edgetest.NewMemStore()}
-	o := testOptions(f.url(), Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+	o := testOptions(f.url(), Route{From: "alarm", To: "out-alarm", Priority: priority.High})
 	o.Downlinks = []Downlink{{From: "t", To: "landing", Start: route.StartEarliest}}
 	o.OperationTimeout = 10 * time.Second
 	o.Store = fx.store

@@ -11,7 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
-	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/priority"
 	"wayside/wire/pulsarpb"
 )
 
@@ -228,7 +228,7 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 		o.Clock = read
 		o.Descriptors = visitDescriptors
 		o.DataCap = DataCap{Monthly: 3 << 20}
-		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: priority.High})
 	})
 
 	for range 110 {

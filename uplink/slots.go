@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge/memory"
+	"wayside/uplink/internal/priority"
 )
 
 // ProducerBytes is the memory of an open producer of the official client, with its goroutines.
@@ -32,7 +33,7 @@ type slotPool struct {
 
 // slot is a request for the right to have a producer.
 type slot struct {
-	high      bool
+	prio      priority.Priority
 	granted   atomic.Bool
 	yielding  atomic.Bool
 	interrupt func() // called after granted or yielding is set
@@ -41,8 +42,8 @@ type slot struct {
 }
 
 // request queues a request. The caller must release it.
-func (p *slotPool) request(high bool, interrupt func()) *slot {
-	s := &slot{high: high, interrupt: interrupt}
+func (p *slotPool) request(prio priority.Priority, interrupt func()) *slot {
+	s := &slot{prio: prio, interrupt: interrupt}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -90,7 +91,7 @@ func (p *slotPool) capacity() int {
 // balanceLocked grants the free slots, and asks holders to yield for the requests that remain.
 func (p *slotPool) balanceLocked() {
 	for capacity := p.capacity(); len(p.queue) > 0 && len(p.holders) < capacity; {
-		i := slices.IndexFunc(p.queue, func(s *slot) bool { return s.high })
+		i := slices.IndexFunc(p.queue, func(s *slot) bool { return s.prio == priority.High })
 		if i <= 0 || p.overtaken == maxOvertakes {
 			i = 0
 			p.overtaken = 0

@@ -16,6 +16,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
@@ -461,7 +462,12 @@ func TestHighRoutesGetNineOfTenSlots(t *testing.T) {
 	var slots []*slot
 
 	for i := range 14 {
-		slots = append(slots, pool.request(i >= 3, func() {}))
+		prio := priority.Normal
+		if i >= 3 {
+			prio = priority.High
+		}
+
+		slots = append(slots, pool.request(prio, func() {}))
 	}
 
 	var order []int

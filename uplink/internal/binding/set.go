@@ -79,11 +79,13 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 
 // HasLeftover reports whether an MQTT route of one priority sends a backlog that a route with From has left on a
 // topic for a target. It may read from the store.
-func HasLeftover(ctx context.Context, routes *route.Table, t *topic.Topic, target edge.TopicName, high bool) bool {
+func HasLeftover(
+	ctx context.Context, routes *route.Table, t *topic.Topic, target edge.TopicName, prio priority.Priority,
+) bool {
 	m := match(routes, t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
 
 	return slices.ContainsFunc(m.wants, func(w want) bool {
-		isLeftover := w.backlogOnly && w.target == target.String() && w.route.High() == high
+		isLeftover := w.backlogOnly && w.target == target.String() && w.route.Priority == prio
 		return isLeftover && t.Subscriptions().BacklogMessages(ctx, w.cursor.subscription()) > 0
 	})
 }

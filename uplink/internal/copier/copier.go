@@ -66,8 +66,8 @@ func (p *point) before(other point) bool {
 	return p.pass < other.pass || (p.pass == other.pass && p.at.Less(other.at))
 }
 
-func (c *Copier) state(high bool) *queueState {
-	if high {
+func (c *Copier) state(prio priority.Priority) *queueState {
+	if prio == priority.High {
 		return &c.high
 	}
 
@@ -150,7 +150,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 			current = pass.Number
 		}
 
-		w := writer{Copier: c, source: source, pass: i, progress: progress}
+		w := writer{Copier: c, source: source, pass: i, prio: priority.Normal, progress: progress}
 		if err := w.run(ctx, Acked(&c.Plan, source)); err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func (c *Copier) fillHigh(ctx context.Context, source *topic.Topic, current uint
 				after = edge.Max(after, acked)
 			}
 
-			w := writer{Copier: c, source: source, pass: i, isHigh: true, progress: func() {}}
+			w := writer{Copier: c, source: source, pass: i, prio: priority.High, progress: func() {}}
 			if err := w.run(ctx, after); err != nil {
 				return err
 			}
@@ -245,8 +245,8 @@ func acknowledged(ctx context.Context, source *topic.Topic, subscription string,
 }
 
 // MayCopy reports whether the copier may still add to one queue. It does not block.
-func (c *Copier) MayCopy(high bool) bool {
-	read := c.state(high).read.Load()
+func (c *Copier) MayCopy(prio priority.Priority) bool {
+	read := c.state(prio).read.Load()
 	if read == nil {
 		return c.Broker.Exists(c.Plan.Source)
 	}
@@ -272,8 +272,8 @@ type Lag struct {
 }
 
 // Lag returns the lag of one queue. It does not block.
-func (c *Copier) Lag(high bool) (lag Lag) {
-	state := c.state(high)
+func (c *Copier) Lag(prio priority.Priority) (lag Lag) {
+	state := c.state(prio)
 	read := state.read.Load() // first, because a message becomes pending before it counts as read
 	lag.Pending = state.pending.Load()
 	lag.BatchedBytes = state.batchedBytes.Load()
@@ -293,11 +293,11 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 	from := edge.Latest
 	upTo := edge.Earliest
 	for i, pass := range c.Plan.Passes {
-		if i < read.pass || pass.Number == 0 || !pass.Filters.Has(high) {
+		if i < read.pass || pass.Number == 0 || !pass.Filters.Has(prio) {
 			continue
 		}
 
-		start := c.Plan.Start(i, high)
+		start := c.Plan.Start(i, prio)
 		if i == read.pass {
 			start = edge.Max(start, read.at)
 		}
@@ -329,8 +329,8 @@ func producerName(pass uint64) string { return edge.CopyProducerPrefix + strconv
 
 // forgetProducers drops the deduplication state of a finished pass.
 func (c *Copier) forgetProducers(ctx context.Context, pass uint64) {
-	for _, high := range []bool{priority.Normal, priority.High} {
-		if queue, err := c.Broker.Open(ctx, c.Plan.Queue(high), broker.MustExist); err == nil {
+	for _, prio := range priority.All() {
+		if queue, err := c.Broker.Open(ctx, c.Plan.Queue(prio), broker.MustExist); err == nil {
 			queue.ForgetProducer(producerName(pass))
 		}
 	}

@@ -189,8 +189,8 @@ func TestEachMessageIsCopiedOnceAcrossEditsRestartsAndCrashes(t *testing.T) {
 // runRandomSteps compares the queues with a model, in which a message is queued as soon as a route has its name.
 func runRandomSteps(t *testing.T, rng *rand.Rand) {
 	names := []string{"a", "b", "c"}
-	routes := map[string]bool{"a": priority.Normal}
-	want := map[bool][]int{}
+	routes := map[string]priority.Priority{"a": priority.Normal}
+	want := map[priority.Priority][]int{}
 	fx := newFixture(t, plan.Filter{Match: "a"})
 
 	var uncopied []string // the name of each message, or "" once it is queued
@@ -209,9 +209,9 @@ func runRandomSteps(t *testing.T, rng *rand.Rand) {
 			clear(routes)
 
 			for _, i := range rng.Perm(len(names))[:rng.IntN(len(names)+1)] {
-				high := rng.IntN(3) == 2
-				routes[names[i]] = high
-				filters = append(filters, plan.Filter{Match: names[i], High: high})
+				f := plan.Filter{Match: names[i], High: rng.IntN(3) == 2}
+				routes[f.Match] = f.Priority()
+				filters = append(filters, f)
 			}
 
 			fx.edit(filters...)
@@ -222,8 +222,8 @@ func runRandomSteps(t *testing.T, rng *rand.Rand) {
 		}
 
 		for n, name := range uncopied {
-			if high, ok := routes[name]; ok {
-				want[high] = append(want[high], n)
+			if prio, ok := routes[name]; ok {
+				want[prio] = append(want[prio], n)
 				uncopied[n] = ""
 			}
 		}

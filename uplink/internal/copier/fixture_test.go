@@ -330,16 +330,16 @@ func (fx *fixture) flush() {
 	fx.settle()
 }
 
-func (fx *fixture) queue(high bool) *topic.Topic {
-	queue, err := fx.broker.Open(catalog.WithSystemTopic(fx.t.Context()), fx.plan.Queue(high), true)
+func (fx *fixture) queue(prio priority.Priority) *topic.Topic {
+	queue, err := fx.broker.Open(catalog.WithSystemTopic(fx.t.Context()), fx.plan.Queue(prio), true)
 	fx.must(err)
 
 	return queue
 }
 
 // entries returns the backlog of a queue.
-func (fx *fixture) entries(high bool) (all []edge.Entry) {
-	queue := fx.queue(high)
+func (fx *fixture) entries(prio priority.Priority) (all []edge.Entry) {
+	queue := fx.queue(prio)
 	positions, err := queue.Subscriptions().Unacked(fx.t.Context(), forwarder, edge.Earliest, 10_000)
 	fx.must(err)
 
@@ -354,8 +354,8 @@ func (fx *fixture) entries(high bool) (all []edge.Entry) {
 }
 
 // queued returns the numbers of the messages in the backlog of a queue.
-func (fx *fixture) queued(high bool) (all []int) {
-	for _, e := range fx.entries(high) {
+func (fx *fixture) queued(prio priority.Priority) (all []int) {
+	for _, e := range fx.entries(prio) {
 		fx.must(fx.unpacker.Unpack(e.Data, maxUncompressed, func(m wire.SingleMessage) error {
 			n, err := strconv.Atoi(string(m.Payload))
 			all = append(all, n)
@@ -376,12 +376,12 @@ func (fx *fixture) forward() []int {
 }
 
 // wantQueued lets the copier settle, and checks the backlog of a queue.
-func (fx *fixture) wantQueued(high bool, want ...int) {
+func (fx *fixture) wantQueued(prio priority.Priority, want ...int) {
 	fx.t.Helper()
 	fx.settle()
 
-	if got := fx.queued(high); !slices.Equal(got, want) {
-		fx.t.Fatalf("%v has the messages %v, want %v", fx.plan.Queue(high), got, want)
+	if got := fx.queued(prio); !slices.Equal(got, want) {
+		fx.t.Fatalf("%v has the messages %v, want %v", fx.plan.Queue(prio), got, want)
 	}
 }
 

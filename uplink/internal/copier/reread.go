@@ -8,6 +8,7 @@ import (
 	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/space"
+	"wayside/uplink/internal/priority"
 )
 
 // roomInterval is how often a reread that waits checks for room.
@@ -82,9 +83,9 @@ func (w *writer) measureRoom() room {
 	newer := max(sinceEdit-retention.BacklogBytes(), 0)
 
 	r := room{}
-	queued, limits := w.Broker.BacklogLimits(w.Plan.Queue(w.isHigh))
+	queued, limits := w.Broker.BacklogLimits(w.Plan.Queue(w.prio))
 	for _, l := range limits {
-		r = append(r, limit{BacklogLimit: l, queued: queued, newer: newer, mayWait: !w.isHigh})
+		r = append(r, limit{BacklogLimit: l, queued: queued, newer: newer, mayWait: w.prio == priority.Normal})
 	}
 
 	return r
@@ -103,7 +104,7 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 	defer w.normal.waiting.Store(false)
 
 	for async.Sleep(ctx, roomInterval) {
-		if w.Broker.Loaded(w.Plan.Source) != w.source || w.Broker.Loaded(w.Plan.Queue(w.isHigh)) == nil {
+		if w.Broker.Loaded(w.Plan.Source) != w.source || w.Broker.Loaded(w.Plan.Queue(w.prio)) == nil {
 			return edge.ErrUnloaded
 		}
 
@@ -126,11 +127,11 @@ func (r *dropRun) has(p point) bool { return !p.before(r.first) && p.before(r.en
 
 // drop records that the copy of an entry finds no room.
 func (w *writer) drop(ctx context.Context, e *edge.Entry) error {
-	if err := w.source.Subscriptions().RecordDrop(ctx, w.Plan.Subscription(), e, w.Plan.Queue(w.isHigh)); err != nil {
+	if err := w.source.Subscriptions().RecordDrop(ctx, w.Plan.Subscription(), e, w.Plan.Queue(w.prio)); err != nil {
 		return err
 	}
 
-	run := &w.state(w.isHigh).dropped
+	run := &w.state(w.prio).dropped
 	if !w.isDropping {
 		run.first = point{w.pass, e.Position}
 	}

@@ -28,7 +28,7 @@ func CountUncopied(p *plan.Plan, store edge.StoreView) (n int64, err error) {
 	// After a crash, the queues are ahead of the cursor.
 	type stream struct {
 		producer string
-		high     bool
+		prio     priority.Priority
 	}
 	lastCopied := map[stream]edge.Position{}
 
@@ -38,7 +38,7 @@ func CountUncopied(p *plan.Plan, store edge.StoreView) (n int64, err error) {
 		}
 
 		err := store.Scan(log, func(_ edge.Position, meta edge.EntryMetadata) bool {
-			lastCopied[stream{meta.Producer, log == p.Queue(priority.High)}] = Original(&meta)
+			lastCopied[stream{meta.Producer, p.PriorityOf(log)}] = Original(&meta)
 			return true
 		})
 		if err != nil {
@@ -65,8 +65,8 @@ func CountUncopied(p *plan.Plan, store edge.StoreView) (n int64, err error) {
 		err := store.ReadEach(p.Source, remains, func(e *edge.Entry) {
 			_ = batches.Unpack(e.Data, maxCountedBatch, func(m wire.SingleMessage) error {
 				// an unreadable key is not copied
-				selected, high := pass.Filters.Selects(string(m.Key))
-				queued := !lastCopied[stream{producerName(pass.Number), high}].Less(e.Position)
+				selected, prio := pass.Filters.Selects(string(m.Key))
+				queued := !lastCopied[stream{producerName(pass.Number), prio}].Less(e.Position)
 				if selected && !queued && !p.Copied(i, string(m.Key), e.Position) {
 					n++
 				}

@@ -47,7 +47,7 @@ type writer struct {
 	*Copier
 	source   *topic.Topic
 	pass     int // the index in Plan.Passes
-	isHigh   bool
+	prio     priority.Priority
 	progress func()
 
 	producer   *inproc.Producer // opened for the first copy
@@ -84,13 +84,14 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 		}
 	}()
 
-	w.state(w.isHigh).read.Store(&point{w.pass, after})
+	w.state(w.prio).read.Store(&point{w.pass, after})
 
 	// Only the normal writer has a durable cursor. It holds the entries for both; see mayAcknowledge.
 	options := edge.SubscribeOptions{
-		Name: w.subscription(), Type: edge.Exclusive, Durable: !w.isHigh, Consumer: "uplink", Epoch: -1, System: true,
+		Name: w.subscription(), Type: edge.Exclusive, Durable: w.prio == priority.Normal,
+		Consumer: "uplink", Epoch: -1, System: true,
 	}
-	if w.isHigh {
+	if w.prio == priority.High {
 		options.Start = new(after.Next())
 		options.Initial = edge.InitialEarliest
 		w.setHighDone(point{w.pass, after})
@@ -111,7 +112,7 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 }
 
 func (w *writer) subscription() string {
-	if w.isHigh {
+	if w.prio == priority.High {
 		return fmt.Sprint(w.Plan.HighPrefix(), w.Plan.Passes[w.pass].Number)
 	}
 
@@ -120,7 +121,7 @@ func (w *writer) subscription() string {
 
 // consume copies until the pass is finished, or until a copy must wait for room and all earlier ones are acknowledged.
 func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) error {
-	wake := w.state(w.isHigh).wake
+	wake := w.state(w.prio).wake
 	inbox := inproc.NewInbox(inboxBytes, wake)
 	consumer, err := w.source.Subscribe(ctx, options, inbox, local.Peer)
 	if err != nil {
@@ -133,7 +134,7 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 		inproc.Release(unread)
 	}()
 
-	if !w.isHigh {
+	if w.prio == priority.Normal {
 		w.consumer.Store(consumer)
 	}
 
@@ -181,8 +182,8 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	}
 
 	w.needs = 0 // the entry may have been dropped
-	w.state(w.isHigh).read.Store(&point{w.pass, edge.Latest})
-	if w.isHigh {
+	w.state(w.prio).read.Store(&point{w.pass, edge.Latest})
+	if w.prio == priority.High {
 		return w.checkOvertaken(consumer)
 	}
 
@@ -197,7 +198,7 @@ func (w *writer) isFinished(ctx context.Context) bool {
 
 // mayAcknowledge reports whether the high queue no longer needs the writer to hold the entries up to a position.
 func (w *writer) mayAcknowledge(upTo edge.Position) bool {
-	return w.isHigh || !w.highDone.Load().before(point{w.pass, upTo})
+	return w.prio == priority.High || !w.highDone.Load().before(point{w.pass, upTo})
 }
 
 // advance copies the entries in the inbox, unless too many copies wait for a sync, and acknowledges what is synced.
@@ -253,7 +254,7 @@ func (w *writer) acknowledge(consumer *topic.Consumer) error {
 	s := w.steps[n-1]
 	w.steps = w.steps[n:]
 
-	if w.isHigh {
+	if w.prio == priority.High {
 		if err := w.checkOvertaken(consumer); err != nil {
 			return err
 		}
@@ -324,7 +325,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 	if last != nil {
 		consumer.Flow(used)
 		w.endStep(last)
-		w.state(w.isHigh).read.Store(&point{w.pass, last.Position})
+		w.state(w.prio).read.Store(&point{w.pass, last.Position})
 	}
 
 	return nil
@@ -353,7 +354,7 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 	isReread := !w.Plan.Passes[w.pass].Stored.Less(e.Position)
 	isDuplicate := m.Meta.SequenceID <= w.producer.LastSequence() // the queue discards it
 	if isReread && !isDuplicate {
-		if w.state(w.isHigh).dropped.has(point{w.pass, e.Position}) {
+		if w.state(w.prio).dropped.has(point{w.pass, e.Position}) {
 			w.isDropping = true
 			return nil
 		}
@@ -380,27 +381,27 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 	// because only its receipt shows that the earlier copy is synced.
 	isNew := !isDuplicate && !isReread && !w.Plan.Restored.Has(e)
 
-	return w.store(e, m, isNew && !w.isHigh)
+	return w.store(e, m, isNew && w.prio == priority.Normal)
 }
 
 // publishSingle publishes the copy m of an entry. saveable is what it adds to Compression.Saveable.
 func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 	restored := w.Plan.Restored
 	isSameRun := e.Meta.Run == restored.Run && w.Plan.Passes[w.pass].Number <= restored.Pass
-	m.KeepsRun = restored.Has(e) && isSameRun && restored.HasQueue(w.isHigh) && !w.hasMissed()
+	m.KeepsRun = restored.Has(e) && isSameRun && restored.HasQueue(w.prio) && !w.hasMissed()
 	mayRepeat := restored.Has(e) && !m.KeepsRun
 
 	if len(m.Data) < inboxBytes { // it would keep the whole buffer of its read in memory
 		m.Data = bytes.Clone(m.Data)
 	}
 
-	state := w.state(w.isHigh)
+	state := w.state(w.prio)
 	messages := int64(m.Meta.Messages)
 	state.pending.Add(messages)
 
 	w.publish(m, func(receipt edge.Receipt, err error) error {
 		isRepeat := mayRepeat && err == nil && !receipt.Duplicate
-		if isRepeat && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
+		if isRepeat && w.Repeated.Add(w.Plan.Queue(w.prio), messages) {
 			w.logger().Warn(
 				"an mqtt route has queued messages from before a restore or a repair; the cloud may have them already")
 		}
@@ -418,7 +419,7 @@ func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 // publish publishes an entry, and does not wait for the sync. done gets the result on the store's goroutine, and
 // returns the error that stops the writer, or nil.
 func (w *writer) publish(m edge.Message, done func(edge.Receipt, error) error) {
-	wake := w.state(w.isHigh).wake // the next run replaces it
+	wake := w.state(w.prio).wake // the next run replaces it
 	size := int64(max(len(m.Data), minCopyBytes))
 	w.UnsyncedBytes.Add(size)
 	w.published++
@@ -439,7 +440,7 @@ func (w *writer) publish(m edge.Message, done func(edge.Receipt, error) error) {
 }
 
 func (w *writer) logger() *slog.Logger {
-	return w.Logger.With("topic", w.Plan.Label(w.isHigh))
+	return w.Logger.With("topic", w.Plan.Label(w.prio))
 }
 
 // hasMissed reports whether entries were dropped or unreadable, so that later copies have other indexes than the
@@ -464,7 +465,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 
 	openOn := func(queue *topic.Topic) (err error) {
 		w.queue = queue
-		if !w.isHigh { // an earlier writer may have left a ledger of batches
+		if w.prio == priority.Normal { // an earlier writer may have left a ledger of batches
 			open := queue.Ledgers().Open
 			w.period.hasOwnLedger = open.Messages > 2*open.Entries()
 		}
@@ -474,7 +475,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 		return err
 	}
 
-	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), broker.CreateIfMissing, openOn)
+	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.prio), broker.CreateIfMissing, openOn)
 }
 
 // entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
@@ -492,15 +493,15 @@ func Original(meta *edge.EntryMetadata) edge.Position {
 // copyOf returns the messages of an entry that belong into the queue, as one entry. ok is false if there are none.
 func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 	pass := &w.Plan.Passes[w.pass]
-	if e.Meta.Downlink || !pass.Filters.Has(w.isHigh) || !pass.After.Less(e.Position) {
+	if e.Meta.Downlink || !pass.Filters.Has(w.prio) || !pass.After.Less(e.Position) {
 		return m, false
 	}
 
 	belongs := func(key []byte, binary bool) bool {
 		name := string(key)
-		selected, isHigh := pass.Filters.Selects(name)
+		selected, prio := pass.Filters.Selects(name)
 		isTextKey := name != "" && !binary
-		isForQueue := selected && isHigh == w.isHigh
+		isForQueue := selected && prio == w.prio
 
 		return isTextKey && isForQueue && !w.Plan.Copied(w.pass, name, e.Position)
 	}
@@ -526,7 +527,7 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 	}
 
 	// Both writers may read the entry, and only one must count it.
-	if firstQueue := !w.isHigh || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {
+	if firstQueue := w.prio == priority.Normal || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {
 		w.countUnreadable(e, err)
 	}
 

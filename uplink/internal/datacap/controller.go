@@ -13,6 +13,7 @@ import (
 	"wayside/edge/async"
 	"wayside/edge/clock"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 )
 
 // Config holds the dependencies of a Controller.
@@ -127,12 +128,12 @@ func (c *Controller) HighShareHalfSpent() bool {
 	return c.NormalBlocked() != "" && spent+c.headroom.Load() >= limits.Monthly-limits.Monthly/100*3
 }
 
-// BlockedFor returns why traffic of high or of normal priority must not use the link now, or "".
-func (c *Controller) BlockedFor(high bool) string {
+// BlockedFor returns why traffic of the given priority must not use the link now, or "".
+func (c *Controller) BlockedFor(prio priority.Priority) string {
 	switch b := c.Blocked(); {
 	case b != nil:
 		return b.Reason
-	case high:
+	case prio == priority.High:
 		return ""
 	}
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/priority"
 )
 
 // usage tracks the month's traffic against the cap. A send counts with its worst-case cost from the
@@ -87,9 +88,9 @@ func (u *usage) normalLimitLocked() int64 {
 func (u *usage) spentLocked() int64 { return u.month.spent + u.meter.upperBound() - u.meterBase }
 
 // Reserve sets aside cost bytes of the cap for a send. The caller must release them once the meter
-// counts the send. A refusal is final if the rest of the month has too few. high reports whether the
-// send may use the part of the cap that is kept for high priority.
-func (u *usage) Reserve(cost int64, high bool) (granted, final bool) {
+// counts the send. A refusal is final if the rest of the month has too few. Only a send of high
+// priority may use the part of the cap that is kept for that priority.
+func (u *usage) Reserve(cost int64, prio priority.Priority) (granted, final bool) {
 	u.mu.Lock()
 	if u.limits.Monthly == 0 {
 		u.reserved += cost
@@ -98,7 +99,7 @@ func (u *usage) Reserve(cost int64, high bool) (granted, final bool) {
 	}
 
 	limit := u.normalLimitLocked()
-	if high {
+	if prio == priority.High {
 		limit = u.limits.limit()
 	}
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge/edgetest"
+	"wayside/uplink/internal/priority"
 )
 
 // usageFixture is a usage without connections. Tests set the meter directly.
@@ -38,7 +39,7 @@ func (fx *usageFixture) spend(cost int64) (sum int64) {
 	fx.t.Helper()
 
 	for {
-		granted, final := fx.Reserve(cost, true)
+		granted, final := fx.Reserve(cost, priority.High)
 		switch {
 		case final:
 			return sum
@@ -76,7 +77,7 @@ func TestUsageSurvivesCrash(t *testing.T) {
 		fx.rollOver(at("2026-12-05 10:00"))
 
 		for sent := int64(0); sent < 5<<20; {
-			if granted, _ := fx.Reserve(10_000, true); granted {
+			if granted, _ := fx.Reserve(10_000, priority.High); granted {
 				fx.meter.total += 10_000
 				fx.Release(10_000)
 				sent += 10_000
@@ -111,7 +112,7 @@ func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	fx.rollOver(at("2026-12-05 10:00"))
 	fx.spend(10_000)
 	fx.rollOver(at("2027-01-05 10:00"))
-	if granted, _ := fx.Reserve(10_000, true); !granted {
+	if granted, _ := fx.Reserve(10_000, priority.High); !granted {
 		<-fx.notified
 	}
 
@@ -136,14 +137,14 @@ func TestInFlightBytesCountOnce(t *testing.T) {
 	a.rollOver(at("2026-12-05 10:00"))
 	a.bound = p.limit() // No reservation waits for the store.
 	a.meter.Reserve(9 << 20)
-	if granted, final := a.Reserve(1<<20, true); granted || !final {
+	if granted, final := a.Reserve(1<<20, priority.High); granted || !final {
 		t.Error("a reservation above the cap was not refused as final")
 	}
 
 	a.meter.Release(9 << 20)
 	a.meter.total = 1 << 20 // compressed
 	a.meter.completedAtPoll = a.meter.completed
-	if granted, _ := a.Reserve(8<<20, true); !granted {
+	if granted, _ := a.Reserve(8<<20, priority.High); !granted {
 		t.Error("the estimate still counts after the poll")
 	}
 }
@@ -193,7 +194,7 @@ func TestCrashLeavesEndOfSmallCapToHighPriority(t *testing.T) {
 
 	fx := openUsage(t, store, limits)
 	fx.rollOver(at("2026-12-05 10:00"))
-	fx.Reserve(MinMonthly*95/100, false)
+	fx.Reserve(MinMonthly*95/100, priority.Normal)
 	<-fx.notified
 	if _, spent := openUsage(t, store, limits).state(); spent > MinMonthly*96/100 {
 		t.Errorf("usage = %d of %d", spent, MinMonthly)

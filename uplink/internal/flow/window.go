@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"wayside/uplink/internal/priority"
 )
 
 // The sizes of a Window and its grants, in bytes before compression.
@@ -73,9 +75,9 @@ func NewWindow(maxLimit int, slack time.Duration) *Window {
 
 // Request asks for a share of the window, and for at least need bytes. behind means that the topic has not been up to
 // date since its last grant. Request does not block. The caller must call Done.
-func (w *Window) Request(high, behind bool, need int) *Grant {
+func (w *Window) Request(prio priority.Priority, behind bool, need int) *Grant {
 	g := &Grant{Ready: make(chan struct{}), Bytes: need, window: w, class: &w.normal, behind: behind}
-	if high {
+	if prio == priority.High {
 		g.class = &w.high
 	}
 

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"wayside/uplink/internal/priority"
 )
 
 const testRoundTrip = 100 * time.Millisecond
@@ -25,7 +27,7 @@ func isReady(g *Grant) bool {
 
 // exchange sends at most size bytes, whose receipt takes the given time, and returns the size of their grant.
 func exchange(w *Window, size int, took time.Duration) int {
-	g := w.Request(false, true, 0)
+	g := w.Request(priority.Normal, true, 0)
 	defer g.Done()
 
 	<-g.Ready
@@ -82,9 +84,9 @@ func TestWindowGrowsToFullBatchesOnALongRoundTrip(t *testing.T) {
 func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		stuck := w.Request(false, true, 0)
+		stuck := w.Request(priority.Normal, true, 0)
 		stuck.Sending()
-		next := w.Request(false, true, 0)
+		next := w.Request(priority.Normal, true, 0)
 		if isReady(next) {
 			t.Error("a full window has granted a request")
 		}
@@ -98,15 +100,15 @@ func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		normal := w.Request(false, true, 0)
-		high := w.Request(true, true, 0)
+		normal := w.Request(priority.Normal, true, 0)
+		high := w.Request(priority.High, true, 0)
 		if !isReady(normal) || !isReady(high) {
 			t.Fatal("a request waits")
 		}
 
 		normal.Done()
 		w.SetUrgent(true)
-		if g := w.Request(false, true, 0); !isReady(g) || g.Bytes > initialWindow/10 {
+		if g := w.Request(priority.Normal, true, 0); !isReady(g) || g.Bytes > initialWindow/10 {
 			t.Errorf("ready %v with %d bytes beside an urgent topic", isReady(g), g.Bytes)
 		}
 	})
@@ -115,10 +117,10 @@ func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		small := w.Request(false, true, 0)
+		small := w.Request(priority.Normal, true, 0)
 		small.Resize(100)
-		large := w.Request(false, true, MaxBatch)
-		withdrawn := w.Request(false, true, 0)
+		large := w.Request(priority.Normal, true, MaxBatch)
+		withdrawn := w.Request(priority.Normal, true, 0)
 		if isReady(large) || isReady(withdrawn) {
 			t.Fatal("a request was granted beside or before the large message")
 		}
@@ -134,10 +136,10 @@ func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		large := w.Request(false, true, 0)
+		large := w.Request(priority.Normal, true, 0)
 		large.Sending()
 		time.Sleep(time.Second)
-		alarm := w.Request(true, true, 0)
+		alarm := w.Request(priority.High, true, 0)
 		alarm.Resize(200)
 		alarm.Sending()
 		time.Sleep(700 * time.Millisecond)
@@ -155,7 +157,7 @@ func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 
 func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
 	w := NewWindow(MinWindow, time.Second)
-	request := func(behind bool) *Grant { return w.Request(false, behind, MinWindow) }
+	request := func(behind bool) *Grant { return w.Request(priority.Normal, behind, MinWindow) }
 	sending := request(true)
 	next := request(true)
 	backlog := request(true)
@@ -178,7 +180,7 @@ func TestBatchesGrowBesideQuietTopics(t *testing.T) {
 		for range 8 {
 			var quiet []*Grant
 			for range 10 {
-				g := w.Request(false, false, 0)
+				g := w.Request(priority.Normal, false, 0)
 				<-g.Ready
 				g.Resize(100)
 				g.Sending()

@@ -13,7 +13,16 @@ import (
 type Filter struct {
 	Match  string   `json:"match"`
 	Except []string `json:"except,omitempty"`
-	High   bool     `json:"high,omitempty"`
+	High   bool     `json:"high,omitempty"` // the stored form of Priority
+}
+
+// Priority returns the priority of the filter's route.
+func (f Filter) Priority() priority.Priority {
+	if f.High {
+		return priority.High
+	}
+
+	return priority.Normal
 }
 
 // Selects reports whether an MQTT name matches the filter and none of its exceptions.
@@ -41,26 +50,29 @@ func (f Filter) covers(inner Filter) bool {
 // Selection holds the filters of all routes with one source and target.
 type Selection []Filter
 
-// Selects reports whether a filter selects an MQTT name, and whether a high one does.
-func (s Selection) Selects(name string) (selected, high bool) {
+// Selects reports whether a filter selects an MQTT name, and the priority of its queue: High if a high filter does.
+func (s Selection) Selects(name string) (selected bool, prio priority.Priority) {
+	prio = priority.Normal
 	for _, f := range s {
 		if f.Selects(name) {
 			selected = true
-			high = high || f.High
+			if f.High {
+				prio = priority.High
+			}
 		}
 	}
 
-	return selected, high
+	return selected, prio
 }
 
 // Has reports whether s has a filter of the given priority.
-func (s Selection) Has(high bool) bool {
-	return slices.ContainsFunc(s, func(f Filter) bool { return f.High == high })
+func (s Selection) Has(prio priority.Priority) bool {
+	return slices.ContainsFunc(s, func(f Filter) bool { return f.Priority() == prio })
 }
 
 // Of returns the filters of the given priority.
-func (s Selection) Of(high bool) Selection {
-	return slices.DeleteFunc(slices.Clone(s), func(f Filter) bool { return f.High != high })
+func (s Selection) Of(prio priority.Priority) Selection {
+	return slices.DeleteFunc(slices.Clone(s), func(f Filter) bool { return f.Priority() != prio })
 }
 
 // Overlaps reports whether s may select a name that other selects.
@@ -135,8 +147,8 @@ type Restore struct {
 }
 
 // HasQueue reports whether the backup has the queue of the given priority.
-func (r Restore) HasQueue(high bool) bool {
-	if high {
+func (r Restore) HasQueue(prio priority.Priority) bool {
+	if prio == priority.High {
 		return r.HasHigh
 	}
 
@@ -162,8 +174,8 @@ func (p *Plan) Uses(source edge.TopicName, subscription string) bool {
 }
 
 // Queue returns the name of the normal or the high queue.
-func (p *Plan) Queue(high bool) edge.TopicName {
-	if high {
+func (p *Plan) Queue(prio priority.Priority) edge.TopicName {
+	if prio == priority.High {
 		return p.Source.RouteQueue(p.ID + " (high)")
 	}
 
@@ -171,10 +183,10 @@ func (p *Plan) Queue(high bool) edge.TopicName {
 }
 
 // Label lists the filters that fill a queue, or that last did.
-func (p *Plan) Label(high bool) string {
+func (p *Plan) Label(prio priority.Priority) string {
 	for _, pass := range slices.Backward(p.Passes) {
-		if pass.Number > 0 && pass.Filters.Has(high) {
-			return pass.Filters.Of(high).String()
+		if pass.Number > 0 && pass.Filters.Has(prio) {
+			return pass.Filters.Of(prio).String()
 		}
 	}
 
@@ -197,9 +209,18 @@ func (p *Plan) HasQueue(name edge.TopicName) bool {
 	return name == p.Queue(priority.Normal) || name == p.Queue(priority.High)
 }
 
+// PriorityOf returns High for the name of the high queue, and Normal for any other name.
+func (p *Plan) PriorityOf(queue edge.TopicName) priority.Priority {
+	if queue == p.Queue(priority.High) {
+		return priority.High
+	}
+
+	return priority.Normal
+}
+
 // Feeds reports whether new messages of the source can go to a queue.
 func (p *Plan) Feeds(queue edge.TopicName) bool {
-	return p.Active() && p.HasQueue(queue) && p.Last().Filters.Has(queue == p.Queue(priority.High))
+	return p.Active() && p.HasQueue(queue) && p.Last().Filters.Has(p.PriorityOf(queue))
 }
 
 // Last returns the latest pass.
@@ -241,8 +262,8 @@ func (p *Plan) covered(i int, filters Selection) edge.Position {
 }
 
 // Start returns the position after which the pass at index i may find messages for one queue.
-func (p *Plan) Start(i int, high bool) edge.Position {
-	return edge.Max(p.Passes[i].After, p.covered(i, p.Passes[i].Filters.Of(high)))
+func (p *Plan) Start(i int, prio priority.Priority) edge.Position {
+	return edge.Max(p.Passes[i].After, p.covered(i, p.Passes[i].Filters.Of(prio)))
 }
 
 // FiltersSince returns the filters of the plan's own passes, from the one with the given number on.
@@ -257,9 +278,9 @@ func (p *Plan) FiltersSince(number uint64) (all Selection) {
 }
 
 // Discard makes later passes skip the messages for one queue up to a position, if the last pass has ended before that.
-func (p *Plan) Discard(high bool, upTo edge.Position) {
+func (p *Plan) Discard(prio priority.Priority, upTo edge.Position) {
 	last := p.Last()
-	mark := Pass{Filters: last.Filters.Of(high), Target: last.Target, UpTo: upTo}
+	mark := Pass{Filters: last.Filters.Of(prio), Target: last.Target, UpTo: upTo}
 	known := func(pass Pass) bool { return pass.UpTo == upTo && pass.Filters.equal(mark.Filters) }
 	if last.UpTo.Less(upTo) && !slices.ContainsFunc(p.Passes, known) {
 		p.Passes = slices.Concat([]Pass{mark}, p.Passes)

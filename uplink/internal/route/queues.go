@@ -61,9 +61,9 @@ func (t *Table) SetCopiers(plans []plan.Plan) {
 	t.QueueFilters = plan.QueueFilters(plans)
 	t.queues = map[edge.TopicName]*Rule{}
 	for i := range plans {
-		for _, high := range []bool{priority.Normal, priority.High} {
-			if r := t.queueRule(&plans[i], high); r != nil {
-				t.queues[plans[i].Queue(high)] = r
+		for _, prio := range priority.All() {
+			if r := t.queueRule(&plans[i], prio); r != nil {
+				t.queues[plans[i].Queue(prio)] = r
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func (t *Table) SendsQueuesOf(p *plan.Plan) bool {
 
 // queueRule returns the rule that forwards a queue, or nil. A queue is sent while any MQTT route has its target, or
 // a route with From has its source and target.
-func (t *Table) queueRule(p *plan.Plan, high bool) *Rule {
+func (t *Table) queueRule(p *plan.Plan, prio priority.Priority) *Rule {
 	otherTarget := func(r *Rule) bool { return t.Target(r, p.Source) != p.Last().Target }
 	if from := slices.DeleteFunc(t.Match(p.Source), otherTarget); len(from) > 0 {
 		r := from[0].ForBacklogOnly()
@@ -96,7 +96,7 @@ func (t *Table) queueRule(p *plan.Plan, high bool) *Rule {
 		return nil
 	}
 
-	sharing := slices.DeleteFunc(slices.Clone(routes), func(r *Rule) bool { return r.High() != high })
+	sharing := slices.DeleteFunc(slices.Clone(routes), func(r *Rule) bool { return r.Priority != prio })
 	if len(sharing) == 0 {
 		return routes[0]
 	}
@@ -170,7 +170,7 @@ func (t *Table) Successor(name string) string {
 	for _, p := range t.Copiers {
 		for _, pass := range p.Passes {
 			for _, f := range pass.Filters {
-				if r := t.queues[p.Queue(f.High)]; r != nil && f.Match == name {
+				if r := t.queues[p.Queue(f.Priority())]; r != nil && f.Match == name {
 					return r.Name
 				}
 			}
@@ -259,7 +259,7 @@ func (r *Rule) queueSettings() (settings []string) {
 	}
 
 	add("key_prefix", strconv.Quote(r.KeyPrefix), r.KeyPrefix == "")
-	add("priority", r.Priority, r.Priority == PriorityNormal)
+	add("priority", r.Priority, r.Priority == priority.Normal)
 	add("compression", r.Compression, r.Compression == CompressionNone)
 	add("linger", r.Linger, r.Linger == 0)
 	add("provenance", r.Provenance, r.Provenance == ProvenanceID)

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 )
 
 // Forward selects which messages of a topic are forwarded.
@@ -33,16 +34,6 @@ const (
 	CompressionNone Compression = "none"
 	CompressionLZ4  Compression = "lz4"
 	CompressionZstd Compression = "zstd"
-)
-
-// Priority decides which routes go first on the link.
-type Priority string
-
-// The values of Priority.
-const (
-	PriorityNormal Priority = "normal"
-	// first for the send window and for producers, and alone in the last 5% of the data cap
-	PriorityHigh Priority = "high"
 )
 
 // Provenance selects the properties that are added to each message.
@@ -81,8 +72,8 @@ type Route struct {
 	// Forward defaults to ForwardStored. ForwardAcknowledged requires Subscription.
 	Forward      Forward
 	Subscription string
-	// Priority defaults to PriorityNormal.
-	Priority Priority
+	// Priority defaults to priority.Normal.
+	Priority priority.Priority
 	// Compression defaults to CompressionNone.
 	Compression Compression
 	// Provenance defaults to ProvenanceID.
@@ -145,7 +136,7 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 	r.Forward = cmp.Or(r.Forward, ForwardStored)
 	r.Compression = cmp.Or(r.Compression, CompressionNone)
 	r.Provenance = cmp.Or(r.Provenance, ProvenanceID)
-	r.Priority = cmp.Or(r.Priority, PriorityNormal)
+	r.Priority = cmp.Or(r.Priority, priority.Normal)
 	c.Route = r
 	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
@@ -204,7 +195,7 @@ func (r *Rule) parseKeyPrefix(edgeID string) error {
 }
 
 // High reports whether the route has high priority.
-func (r *Rule) High() bool { return r.Priority == PriorityHigh }
+func (r *Rule) High() bool { return r.Priority == priority.High }
 
 // MaySelect reports whether an MQTT route may select a name that matches the MQTT filter names.
 func (r *Rule) MaySelect(names string) bool {

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/pattern"
+	"wayside/uplink/internal/priority"
 )
 
 func TestPatterns(t *testing.T) {
@@ -349,7 +350,7 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
 	table, err := Parse("pi", []Route{
 		{From: "*", To: "{topic}"},
-		{From: "alarms", To: "alarms", Priority: PriorityHigh},
+		{From: "alarms", To: "alarms", Priority: priority.High},
 	}, nil)
 	if err != nil {
 		t.Fatal(err)
