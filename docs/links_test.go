@@ -43,8 +43,10 @@ func pages() []string {
 }
 
 func TestLinksResolve(t *testing.T) {
-	topLevel, _ := filepath.Glob("../*.md")
-	for _, page := range append(pages(), topLevel...) {
+	outside, _ := filepath.Glob("../*.md")
+	outside = append(outside, "../scripts/README.md")
+
+	for _, page := range append(pages(), outside...) {
 		for _, m := range linkPattern.FindAllStringSubmatch(read(t, page), -1) {
 			target := page
 			anchor := m[2]
