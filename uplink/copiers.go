@@ -35,8 +35,8 @@ type copierSet struct {
 	opts   *Options
 	broker *broker.Broker
 
-	// editMu is held while the routes change or a topic is deleted. It guards the next four fields, which the
-	// goroutines of start may use too, because an edit stops them first.
+	// editMu is held while the routes change or unused queues are deleted. It guards the next four fields, which
+	// the goroutines of start may use too, because an edit stops them first.
 	editMu       sync.Mutex
 	plans, saved []plan.Plan
 	cancel       context.CancelFunc // nil before start
