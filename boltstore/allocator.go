@@ -43,6 +43,8 @@ type allocator struct {
 	store *Store
 
 	space space
+	// metadataBytes is the space that the main file used after the last rotation, or 0 before the first one.
+	metadataBytes int64
 	// rotating is set while a batch is committed in the middle of a rotation. The main file then counts as
 	// a volume already: no ledger in it may grow, and nothing may be flushed to it.
 	rotating bool

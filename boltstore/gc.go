@@ -188,7 +188,8 @@ func (r *reclaimer) advance(pass *gcPass) (more bool, err error) {
 			return true, nil
 		}
 
-		if rel := pass.relocation; !more && rel.cost > rel.size/8*7 {
+		// The volume's copy of the metadata is no gain, because the relocated blocks fill a file that has one too.
+		if rel := pass.relocation; !more && rel.cost > (rel.size-r.store.allocator.metadataBytes)/8*7 {
 			r.wastedAt = time.Now()
 		}
 

@@ -146,8 +146,10 @@ func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 	}
 
 	f.Size.Store(high)
+	err = a.measure()
+	a.metadataBytes = a.space.used
 
-	return a.measure()
+	return err
 }
 
 // metadataCopier copies everything except the entries to a new main file.

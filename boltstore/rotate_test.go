@@ -436,3 +436,37 @@ func TestRotationCopiesALargeCatalogWithLittleGarbage(t *testing.T) {
 		t.Errorf("%d of %d records are intact", intact, records)
 	}
 }
+
+// Each file has a copy of the topics' metadata, so a volume looks partly dead although all its entries are live. Its
+// relocation fills the main file, which then becomes the same kind of volume.
+func TestRelocationEndsIfItFreesOnlyMetadata(t *testing.T) {
+	const topics, maxRotations = 200, 5
+	o := volumeOptions(t)
+	o.VolumeBytes = 2 << 20
+	o.FileLimit = 32 << 20
+	s := mustOpen(t, o)
+	for i := range topics {
+		mustOpenLog(t, s, fmt.Sprint("idle-", i), "c")
+	}
+
+	l := mustOpenLog(t, s, "a", "c")
+	for full := 0; full < 8; { // until a flush no longer ends the shortage
+		appendWithRetry(t, l)
+		full++
+		if st := s.Stats(); !st.OutOfSpace() {
+			full = 0
+		}
+	}
+
+	must(t, onCommitter(s, func() error {
+		first := s.main.Number
+		s.reclaimer.nextPass = time.Now()
+		for s.reclaimer.work() {
+			if s.main.Number > first+maxRotations {
+				return errors.New("garbage collection keeps rotating the main file")
+			}
+		}
+
+		return nil
+	}))
+}
