@@ -8,6 +8,7 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
 )
 
 // Scrape requests /metrics and parses the response.
@@ -18,7 +19,7 @@ func Scrape(t testing.TB, s *Server) map[string]*dto.MetricFamily {
 		t.Fatalf("%d %s", got.Code, got.Header())
 	}
 
-	var parser expfmt.TextParser
+	parser := expfmt.NewTextParser(model.LegacyValidation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(got.Body.Bytes()))
 	if err != nil {
 		t.Fatal(err)

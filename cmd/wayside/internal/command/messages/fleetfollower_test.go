@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
 )
 
 func TestFleetCountsSilenceOnlyWhileItReadsTheTopic(t *testing.T) {
@@ -87,7 +88,8 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 	var text strings.Builder
 	f.report(now).writeMetrics(&text, true)
 
-	families, err := new(expfmt.TextParser).TextToMetricFamilies(strings.NewReader(text.String()))
+	parser := expfmt.NewTextParser(model.LegacyValidation)
+	families, err := parser.TextToMetricFamilies(strings.NewReader(text.String()))
 	if err != nil {
 		t.Fatal(err)
 	}
