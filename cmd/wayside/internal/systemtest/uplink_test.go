@@ -319,7 +319,7 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	args := serveArgs(t.TempDir(),
 		setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
 	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure,
-		"public/plant/hwayside: the namespace or topic does not exist", anything)
+		"public/plant/wayside.gaps: the namespace or topic does not exist", anything)
 	b := start(t, cmdtest.Env(), args...).ready()
 	run(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exit.OK, anything, anything)
 	waited := run(t, "", "uplink", "wait", "--admin", b.admin)
