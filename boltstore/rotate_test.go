@@ -445,6 +445,7 @@ func TestRelocationEndsIfItFreesOnlyMetadata(t *testing.T) {
 	o.VolumeBytes = 2 << 20
 	o.FileLimit = 32 << 20
 	s := mustOpen(t, o)
+
 	for i := range topics {
 		mustOpenLog(t, s, fmt.Sprint("idle-", i), "c")
 	}
