@@ -1,7 +1,7 @@
 # The Wayside image: the static binary, CA certificates and time zones, without a shell. See docs/guides/container.md.
 
 # GO_IMAGE must provide Go, bash, CA certificates and tzdata. It runs on the build machine and cross-compiles.
-ARG GO_IMAGE=golang:1.26.11-bookworm
+ARG GO_IMAGE=golang:1.26.12-bookworm
 
 FROM --platform=$BUILDPLATFORM $GO_IMAGE AS build
 WORKDIR /src

@@ -2,7 +2,7 @@ module wayside
 
 go 1.26.0
 
-toolchain go1.26.11
+toolchain go1.26.12
 
 replace (
 	github.com/AthenZ/athenz => ./uplink/internal/athenz
