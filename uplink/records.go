@@ -64,6 +64,9 @@ type RecordSender struct {
 	retry   bool      // retryNow has ended the backoff
 	reached bool      // the last attempt has connected to the cloud
 	triedAt time.Time // the end of that attempt, or zero
+
+	// offlineAt is the start of the attempt that has set status.Error, if that attempt has not reached the cloud.
+	offlineAt time.Time
 }
 
 // Records returns the sender of status records, also if they are turned off.
@@ -84,7 +87,8 @@ func (s *RecordSender) retryNow() {
 	s.retry = s.status.Error != ""
 }
 
-// snapshot returns nil if records are turned off.
+// snapshot returns nil if records are turned off. It omits an error that an outage has caused once that outage has
+// ended, because the next attempt follows only after recordRun.settle.
 func (s *RecordSender) snapshot() *api.RecordStatus {
 	if s.u.opts.Records.To == "" {
 		return nil
@@ -95,6 +99,9 @@ func (s *RecordSender) snapshot() *api.RecordStatus {
 
 	status := s.status
 	status.To = s.to.String()
+	if !s.offlineAt.IsZero() && s.u.pool.Breaker.RecoveredSince(s.offlineAt) {
+		status.Error = ""
+	}
 
 	return &status
 }
@@ -218,6 +225,7 @@ var (
 
 // attempt tries to send a record, and schedules the next attempt.
 func (r *recordRun) attempt(ctx context.Context) {
+	began := time.Now()
 	err := r.send(ctx, false)
 	o := &r.u.opts
 	now := time.Now()
@@ -226,7 +234,7 @@ func (r *recordRun) attempt(ctx context.Context) {
 	case err == nil:
 		r.scheduleNext(now)
 		r.backoff.Reset()
-		r.setResult("")
+		r.setResult("", began)
 	case ctx.Err() != nil || errors.Is(err, errOverDataCap):
 	case errors.Is(err, errOutageEnded):
 		r.settle(now)
@@ -237,7 +245,7 @@ func (r *recordRun) attempt(ctx context.Context) {
 		}
 
 		r.notBefore = now.Add(r.backoff.Next(maxDelay))
-		r.setResult(r.describe(err))
+		r.setResult(r.describe(err), began)
 	}
 }
 
@@ -346,11 +354,18 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	return err
 }
 
-// setResult counts an attempt. reason is "" after a success. It logs the first failure and the recovery.
-func (s *RecordSender) setResult(reason string) {
+// setResult counts an attempt that began at the given time. reason is "" after a success. It logs the first failure and
+// the recovery.
+func (s *RecordSender) setResult(reason string, began time.Time) {
 	s.mu.Lock()
 	wasFailing := s.status.Error != ""
 	s.status.Error = reason
+
+	s.offlineAt = time.Time{}
+	if !s.reached {
+		s.offlineAt = began
+	}
+
 	if reason == "" {
 		s.status.Sent++
 		s.status.LastSent = api.NewTime(s.u.opts.Clock())

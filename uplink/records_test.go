@@ -141,6 +141,34 @@ func TestOneRecordFollowsAnOutage(t *testing.T) {
 	stop()
 }
 
+// The next record follows up to a minute after the outage.
+func TestRecordThatFailedInAnOutageIsNoProblemAfterIt(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Minute))
+	fx.cloud.set(func() { fx.cloud.deny = "closed" })
+	fx.publish("in-a", 0, 3)
+	fx.status("in-a", inState(api.Refused))
+
+	r := recordRun{RecordSender: fx.up.Records()}
+	r.attempt(t.Context())
+
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.expect("out-a", 3)
+	fx.awaitDrained("in-a")
+
+	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
+		t.Errorf("after the outage: got %v", problems)
+	}
+
+	// Only new connections fail now, so the forwarder notices nothing.
+	fx.cloud.set(func() { fx.cloud.deny = "closed" })
+	r.attempt(t.Context())
+
+	if problems := new(fx.up.Status()).Problems(); len(problems) != 1 || problems[0].Code != "uplink_status_failed" {
+		t.Errorf("without an outage: got %v, want uplink_status_failed", problems)
+	}
+}
+
 func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 	t.Parallel()
 
@@ -279,7 +307,8 @@ func TestRecordIsRetriedWhenTheRefusalOfATopicEnds(t *testing.T) {
 
 	backoffEnd := time.Now().Add(time.Hour)
 	r := recordRun{RecordSender: fx.up.Records(), notBefore: backoffEnd, nextReconnect: backoffEnd}
-	r.setResult("Namespace not found")
+	r.setReached(true)
+	r.setResult("Namespace not found", time.Now())
 
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-a", 1)

@@ -134,7 +134,6 @@ func (u *Uplink) Status() Status {
 	}
 
 	st.Deleted = u.deleted.list()
-	st.Records = u.records.snapshot()
 	block := u.dataCap.Blocked()
 	if block != nil {
 		st.State = api.Waiting
@@ -213,6 +212,7 @@ func (u *Uplink) Status() Status {
 		st.Since = time.Time{}
 	}
 
+	st.Records = u.records.snapshot() // after the topics, so that both agree on whether an outage has ended
 	st.DataCap = u.dataCapStatus(st.Topics)
 	if st.Uncounted > 0 || u.copiers.failure.Load() != nil {
 		st.unresolved = filters.HideInternalNames(u.unresolved())

@@ -37,6 +37,7 @@ type CircuitBreaker struct {
 	probeEnd     time.Time // when another caller may try too, because the attempt may hang on its cloud topic
 	until        time.Time // earliest time of the next attempt
 	trippedAt    time.Time
+	closedAt     time.Time
 	reason       string
 	refused      bool          // the cloud has rejected the credentials
 	changed      chan struct{} // closed when waiters should call Allow again
@@ -277,6 +278,7 @@ func (cb *CircuitBreaker) needsReceiptLocked() bool { return cb.unserved > 1 }
 func (cb *CircuitBreaker) closeLocked() {
 	if cb.tripped {
 		cb.tripped = false
+		cb.closedAt = time.Now()
 		cb.probing = false
 		cb.earlyRetryAt = time.Time{}
 		cb.wakeLocked()
@@ -313,6 +315,14 @@ func (cb *CircuitBreaker) TrippedSince(t time.Time) bool {
 	defer cb.mu.Unlock()
 
 	return cb.tripped && cb.trippedAt.After(t)
+}
+
+// RecoveredSince reports whether the breaker has changed from tripped to closed after t.
+func (cb *CircuitBreaker) RecoveredSince(t time.Time) bool {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+
+	return cb.closedAt.After(t)
 }
 
 // SilentSince reports whether no topic has had a receipt, and no send has made progress, strictly after t.
