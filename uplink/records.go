@@ -99,7 +99,7 @@ func (s *RecordSender) snapshot() *api.RecordStatus {
 
 	status := s.status
 	status.To = s.to.String()
-	if !s.offlineAt.IsZero() && s.u.pool.Breaker.RecoveredSince(s.offlineAt) {
+	if !s.offlineAt.IsZero() && (s.reached || s.u.pool.Breaker.RecoveredSince(s.offlineAt)) {
 		status.Error = ""
 	}
 

@@ -169,6 +169,27 @@ func TestRecordThatFailedInAnOutageIsNoProblemAfterIt(t *testing.T) {
 	}
 }
 
+// Without messages to forward, only the records notice an outage and its end.
+func TestRecordThatReachesTheCloudAgainEndsTheWarning(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Minute))
+	r := recordRun{RecordSender: fx.up.Records()}
+
+	fx.cloud.set(func() { fx.cloud.deny = "closed" })
+	r.attempt(t.Context())
+
+	if problems := new(fx.up.Status()).Problems(); len(problems) != 1 || problems[0].Code != "uplink_status_failed" {
+		t.Errorf("during the outage: got %v, want uplink_status_failed", problems)
+	}
+
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	r.attempt(t.Context())
+
+	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
+		t.Errorf("after the outage: got %v", problems)
+	}
+}
+
 func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 	t.Parallel()
 
