@@ -86,7 +86,9 @@ func TestReferenceSite(t *testing.T) {
 		"uplink_offline", "uplink_dead_letters", "uplink_backlog_growing",
 		"quota_nearly_full", "quota_exceeded", "backlog_dropped", "uplink_messages_lost",
 	}
-	s.begin("an outage that fills the quota", silent, outage...)
+
+	// A status record that is due times out before the forwarders notice that their connection is silent.
+	s.begin("an outage that fills the quota", silent, slices.Concat(outage, []string{"uplink_status_failed"})...)
 	s.runFor(phase / 2)
 	s.restart(s.gateway.Stop, fmt.Sprint("storage.quota=", lowQuota))
 
