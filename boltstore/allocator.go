@@ -75,8 +75,7 @@ func (a *allocator) measure() error {
 	return nil
 }
 
-// mainLimit returns the maximum size of the main file. The file must fit into its memory map, which
-// is limited on 32-bit systems.
+// mainLimit returns the size that the file limit leaves to the main file.
 func (a *allocator) mainLimit() int64 {
 	limit := a.store.capacity.fileLimit() - a.volumeBytes() - a.journalShare()
 	if a.store.recovery.needsRenewal || a.store.suspect.Load() {
@@ -84,27 +83,37 @@ func (a *allocator) mainLimit() int64 {
 		limit = a.store.capacity.fileLimit() + a.journalBytes()
 	}
 
+	return mappable(limit)
+}
+
+// mappable limits a size of the main file to what fits into its memory map on a 32-bit system.
+func mappable(size int64) int64 {
 	if is32bit {
-		return min(limit, 512<<20)
+		return min(size, 512<<20)
 	}
 
-	return limit
+	return size
 }
 
 // fits reports whether need bytes can be written without using the reserve. If the file cannot
-// grow, a large freelist is assumed to have enough contiguous pages.
+// grow, free pages count too, although they may not be contiguous.
 func (sp *space) fits(need int64, growable bool) bool {
 	if sp.available()-need < sp.reserve {
 		return false
 	}
 
-	return sp.tail() >= need || (!growable && sp.free >= 2*need)
+	return sp.tail() >= need || !growable
+}
+
+// commitBytes estimates the space that a commit of the given number of entry bytes and topics needs.
+func commitBytes(bytes, topics int64) int64 {
+	return bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
 }
 
 // reserve allocates space for the given number of entry bytes and topics. It returns
 // edge.ErrStoreFull if there is not enough.
 func (a *allocator) reserve(bytes, topics int64) error {
-	need := bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
+	need := commitBytes(bytes, topics)
 	a.store.capacity.measure()
 	if err := a.rotateIfDue(need); err != nil {
 		return err
@@ -142,6 +151,13 @@ func (a *allocator) tryReserve(bytes int64) {
 	if err := a.growTo(min(sp.used+need+sp.step, a.mainLimit())); err != nil {
 		a.store.logger().Debug("failed to grow the main file", "err", err)
 	}
+}
+
+// growPastLimit extends the main file by need bytes regardless of the file limit, and reports whether it did. It is for
+// a commit that the free pages could hold if they were contiguous: the pages in use must stay within the limit.
+func (a *allocator) growPastLimit(need int64) bool {
+	size := a.space.size
+	return a.store.capacity.free() >= need && a.growTo(mappable(size+need)) == nil && a.space.size > size
 }
 
 // reserveIsLow reports whether the main file has only the pages that acknowledgements, trims and the next start need.

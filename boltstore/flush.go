@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/vfs"
@@ -142,15 +143,11 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 	}
 
 	began := time.Now()
-	topics := make([]*index.Topic, len(flushes))
-
-	for i := range flushes {
-		topics[i] = flushes[i].topic
+	err := cp.commitFlushes(flushes)
+	if errors.Is(err, errNoContiguousSpace) {
+		err = cp.commitFragmented(flushes, bytes)
 	}
 
-	err := cp.store.committer.updateTopics(topics, func(cb *commitBatch, td *topicDelta) error {
-		return cb.flushBlocks(td, &flushes[slices.Index(topics, td.topic)])
-	}, nil)
 	if err != nil {
 		return fmt.Errorf("flush journal: %w", err)
 	}
@@ -163,6 +160,43 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 	cp.lastFlushTxID = cp.store.committer.lastTxID
 
 	return nil
+}
+
+// commitFlushes writes the blocks to the main file in one transaction.
+func (cp *checkpointer) commitFlushes(flushes []flush) error {
+	topics := make([]*index.Topic, len(flushes))
+	for i := range flushes {
+		topics[i] = flushes[i].topic
+	}
+
+	return cp.store.committer.updateTopics(topics, func(cb *commitBatch, td *topicDelta) error {
+		return cb.flushBlocks(td, &flushes[slices.Index(topics, td.topic)])
+	}, nil)
+}
+
+// commitFragmented is like commitFlushes, for a main file whose free pages are too scattered for the blocks. bbolt
+// stores each block in contiguous pages. Waiting for longer runs could take forever: the store counts the pages as
+// free, and clients may have to append before they can acknowledge.
+//
+// It therefore splits the blocks until they fit. If even single entries do not, the file grows past the file limit.
+func (cp *checkpointer) commitFragmented(flushes []flush, bytes int) error {
+	for _, blockBytes := range []int{32 << 10, 8 << 10, 2 << 10} {
+		for i := range flushes {
+			if err := flushes[i].split(blockBytes); err != nil {
+				return err
+			}
+		}
+
+		if err := cp.commitFlushes(flushes); !errors.Is(err, errNoContiguousSpace) {
+			return err
+		}
+	}
+
+	if !cp.store.allocator.growPastLimit(commitBytes(int64(bytes), int64(len(flushes)))) {
+		return errNoContiguousSpace
+	}
+
+	return cp.commitFlushes(flushes)
 }
 
 // resetFlushBuf empties flushBuf for the next transaction, and replaces it if it has grown for a
@@ -188,6 +222,14 @@ type flush struct {
 type flushedBlock struct {
 	ledger int64
 	format.RawBlock
+}
+
+// split divides the blocks into blocks of about blockBytes.
+func (f *flush) split(blockBytes int) error {
+	return boltfile.CatchFaults(func() (err error) { // a value may be mapped
+		f.blocks, err = splitBlocks(f.topic.Number, f.blocks, blockBytes)
+		return err
+	})
 }
 
 // releaseFlushes invalidates the values of the blocks. It is called once, after the transaction.
@@ -231,7 +273,10 @@ func (cp *checkpointer) readBlocks(
 	t *index.Topic, maxBytes int, wanted func(*flush, *index.JournalRef) bool,
 ) (flush, error) {
 	f := flush{topic: t}
-	m := blockMerger{topic: t.Number, buf: cp.flushBuf, entries: make([]edge.Entry, 0, min(len(t.JournalRefs), 256))}
+	m := blockMerger{
+		topic: t.Number, blockBytes: maxMergedBlock, buf: cp.flushBuf,
+		entries: make([]edge.Entry, 0, min(len(t.JournalRefs), 256)),
+	}
 	defer func() { cp.flushBuf = m.buf }()
 
 	for i := range t.JournalRefs {

@@ -8,11 +8,12 @@ import (
 
 // blockMerger merges consecutive small blocks.
 type blockMerger struct {
-	topic   uint64
-	out     []flushedBlock
-	buf     []byte // backs the values; one that does not fit is allocated separately
-	entries []edge.Entry
-	bytes   int
+	topic      uint64
+	blockBytes int // a block ends with the entry that takes it to this size
+	out        []flushedBlock
+	buf        []byte // backs the values; one that does not fit is allocated separately
+	entries    []edge.Entry
+	bytes      int
 }
 
 // add adds the intact entries of blk that precede end.
@@ -22,7 +23,7 @@ func (m *blockMerger) add(blk *format.Block, end edge.Position) error {
 			return nil
 		}
 
-		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= maxMergedBlock) {
+		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= m.blockBytes) {
 			m.flush()
 		}
 
@@ -92,6 +93,28 @@ func (m *blockMerger) flush() {
 	m.bytes = 0
 }
 
+// splitBlocks divides blocks of the numbered topic into blocks of about blockBytes. It cannot divide an entry.
+func splitBlocks(topic uint64, blocks []flushedBlock, blockBytes int) ([]flushedBlock, error) {
+	m := blockMerger{topic: topic, blockBytes: blockBytes}
+
+	for _, b := range blocks {
+		blk, err := format.OpenBlock(b.ledger, b.FirstEntry, format.BytesValue(b.Value))
+		if err != nil {
+			return nil, err
+		}
+
+		if blk.Count == 1 { // it may be too large to copy; see mapBlock
+			m.put(&blk, b.Value)
+		} else if err := m.add(&blk, edge.Latest); err != nil {
+			return nil, err
+		}
+	}
+
+	m.flush()
+
+	return m.out, nil
+}
+
 // intactParts returns new blocks with the intact entries of a block that precede end.
 func intactParts(
 	topic uint64, ledger int64, raw format.RawBlock, end edge.Position,
@@ -101,7 +124,7 @@ func intactParts(
 		return nil, err
 	}
 
-	m := blockMerger{topic: topic}
+	m := blockMerger{topic: topic, blockBytes: maxMergedBlock}
 	err = m.add(&blk, end)
 	m.flush()
 

@@ -23,8 +23,9 @@ storage:
   # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six times the quota,
   # and at least 64MiB more than the quota. With a lower limit, small messages can fill the files before they reach the
   # quota. The files can exceed the limit in these cases: a journal segment or a message is larger than 1/32 of the
-  # limit; the transfer from the journal to the main file lags; a full store records acknowledgements; recovery keeps a
-  # damaged file; or you lower the limit below the present backlog.
+  # limit; the transfer from the journal to the main file lags; a full store records acknowledgements; the free space in
+  # the main file is too fragmented for a message; recovery keeps a damaged file; or you lower the limit below the
+  # present backlog.
   file_limit: 0
   # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
   keep_acked: 32MiB

@@ -172,8 +172,8 @@ func (s *Storage) keys() []setting.Key {
 			six times the quota, and at least 64MiB more than the quota. With a lower limit, small messages can fill
 			the files before they reach the quota. The files can exceed the limit in these cases: a journal segment
 			or a message is larger than 1/32 of the limit; the transfer from the journal to the main file lags; a
-			full store records acknowledgements; recovery keeps a damaged file; or you lower the limit below the
-			present backlog.`},
+			full store records acknowledgements; the free space in the main file is too fragmented for a message;
+			recovery keeps a damaged file; or you lower the limit below the present backlog.`},
 		{Path: "storage.keep_acked", Value: setting.Size(&s.KeepAcked, 0, setting.MaxDisk), Default: "32MiB",
 			Help: `Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space
 			allows.`},
