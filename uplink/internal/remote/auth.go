@@ -182,6 +182,7 @@ func (ap *authProvider) tlsConfig(files tlsFiles) (*tls.Config, error) {
 	}
 
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Time: ap.cfg.Clock, ServerName: ap.cfg.Auth.ServerName}
+	c.CurvePreferences = keyExchanges()
 	c.ClientSessionCache = sessionCache{auth: ap, fingerprint: files.fingerprint}
 	if ap.cfg.Auth.Certificate != nil {
 		c.GetClientCertificate = ap.certificate
@@ -197,6 +198,16 @@ func (ap *authProvider) tlsConfig(files tlsFiles) (*tls.Config, error) {
 	}
 
 	return c, nil
+}
+
+// keyExchanges returns the groups that crypto/tls enables by default. Listing them makes it send a key share for X25519
+// instead of P-384, beside the post-quantum one. Pulsar would otherwise ask for X25519 with a HelloRetryRequest (RFC
+// 8446, section 4.1.4), which costs each handshake a round trip and about 850 bytes.
+func keyExchanges() []tls.CurveID {
+	return []tls.CurveID{
+		tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024,
+		tls.CurveP384, tls.CurveP521, tls.X25519, tls.CurveP256,
+	}
 }
 
 // roots loads the CA certificates as PEM. It returns nil if the system roots are used.
