@@ -103,13 +103,18 @@ func (image *storeImage) findBlocks() {
 	}
 
 	for name, b := range image.files {
+		padded := b
+		if strings.HasPrefix(name, "journal-") { // the size in the header of a compressed block can exceed the file
+			padded = slices.Concat(b, make([]byte, len(b)))
+		}
+
 		for at := 0; at+format.BlockHeaderSize < len(b); at++ {
 			end := at + format.BlockSize(b[at:])
 			if end == at {
 				continue
 			}
 
-			blk, position, ok := format.PeekBlock(format.BytesValue(b[at:min(end, len(b))]))
+			blk, position, ok := format.PeekBlock(format.BytesValue(padded[at:min(end, len(padded))]))
 			if first, known := starts[position]; ok && known {
 				last := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}
 				from := at
