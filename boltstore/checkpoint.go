@@ -342,6 +342,12 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		}
 	}
 
+	// On a full disk, the journal cannot grow and keeps its segments, even those from a higher file limit. Only the
+	// lack of a segment rejects an append then, because only that asks for a drop.
+	if cp.store.capacity.keepsFiles() {
+		return nil
+	}
+
 	// Allow more if flushing merely lags, or a reader has pinned the oldest segment.
 	if cp.store.committer.failure() == nil && !time.Now().Before(cp.retryAt) {
 		limit *= 2

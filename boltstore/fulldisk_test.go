@@ -416,3 +416,35 @@ func TestPinnedSegmentOnAFullDiskDoesNotShrinkTheMainFile(t *testing.T) {
 		t.Fatal("the journal never ran out of segments")
 	})
 }
+
+// A lower quota means a smaller journal, but a full disk has no room for a flush of the present one. If the store
+// rejected appends without asking for a drop, they would be rejected until the disk had room again.
+func TestJournalOfAHigherLimitIsUsedUpOnAFullDisk(t *testing.T) {
+	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
+		o := withPath(testOptions(t), dir)
+		o.ReuseSpace = true
+		o.JournalBytes = 16 << 20
+		o.JournalSegment = 1 << 20
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "backlog", "c")
+		data := string(randomData(1, 64<<10))
+
+		for range 200 {
+			mustAppend(t, l, data)
+		}
+
+		o.JournalBytes = 2 << 20
+		edgetest.FillDisk(t, dir)
+		s = reopen(t, s, o)
+		l = mustOpenLog(t, s, "backlog")
+
+		var err error
+		for err == nil {
+			_, err = tryAppend(l, data)
+		}
+
+		if !errors.Is(err, edge.ErrStoreFull) || !s.Stats().NeedsDrop {
+			t.Errorf("the store asks for no drop after an append has failed: %v", err)
+		}
+	})
+}
