@@ -471,12 +471,16 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copi
 	t.BacklogBytes += lag.BatchedBytes + lag.UnreadBytes
 	t.BatchedBytes = lag.BatchedBytes
 	t.Unread = lag.Unread
-	t.counted = t.counted && !lag.Behind
+
+	// The lag does not include the messages that the copier has read but failed to copy.
+	failure := c.failure.Load()
+	t.counted = t.counted && !lag.Behind && failure == nil
+
 	if lag.Waiting && t.Reason == "" {
 		t.Reason = "the stored messages that an edit has selected do not fit the quota, and follow as the backlog is sent"
 	}
 
-	if failure := c.failure.Load(); failure != nil && !t.State.Failing() {
+	if failure != nil && !t.State.Failing() {
 		t.State = api.Waiting
 		t.Reason = *failure
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -506,6 +507,37 @@ func TestEditOnAFullDiskTakesEffectOnceThereIsSpace(t *testing.T) {
 			return strings.Contains(p.Message, "failed to queue")
 		})
 	})
+	fx.store.Fail(nil)
+	fx.settle()
+	fx.holds("out", "0 1")
+}
+
+// wayside uplink wait succeeds if the status has neither a backlog nor an uncounted topic.
+func TestMessageThatCannotBeQueuedIsNotReportedAsForwarded(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1")
+	fx.settle()
+
+	// The disk fills between the message and its copy.
+	fx.up.copiers.stop()
+	fx.send(1, "a/1")
+	fx.store.Fail(edge.ErrStoreFull)
+
+	var running sync.WaitGroup
+	running.Go(func() { fx.up.copiers.run(t.Context(), fx.up.copiers.all()[0]) })
+	t.Cleanup(running.Wait)
+
+	var st Status
+	fx.cloud.until(t, "a failed copy", func() bool {
+		st = fx.up.Status()
+		return strings.Contains(st.Reason, "failed to queue") && st.Topics[0].Backlog == 0
+	})
+
+	if st.Uncounted != 1 {
+		t.Errorf("%d topics are uncounted, want 1", st.Uncounted)
+	}
+
 	fx.store.Fail(nil)
 	fx.settle()
 	fx.holds("out", "0 1")
