@@ -225,11 +225,12 @@ func (a *allocator) extend(f *os.File, from, to int64) error {
 	return vfs.Allocate(f, from, to)
 }
 
-// preallocate grows the file by one step if both its tail and its freelist are small. It reports
-// whether the file grew.
+// preallocate grows the file by one step if both its tail and its freelist are small, or if it needs room for the
+// backlog. It reports whether the file grew.
 func (a *allocator) preallocate() bool {
 	sp := &a.space
-	if sp.tail() >= 2*sp.step || sp.free > sp.step || time.Now().Before(sp.retryAt) {
+	hasRoom := sp.tail() >= 2*sp.step || sp.free > sp.step
+	if (hasRoom && !a.needsRoomForBacklog()) || time.Now().Before(sp.retryAt) {
 		return false
 	}
 
@@ -239,6 +240,16 @@ func (a *allocator) preallocate() bool {
 	}
 
 	return a.growTo(size) == nil
+}
+
+// needsRoomForBacklog reports whether the main file should grow for the backlog that is still in the journal. If
+// another program fills the disk, the part that cannot be flushed has to be dropped. The journal has priority on a
+// disk that is already short.
+func (a *allocator) needsRoomForBacklog() bool {
+	s := a.store
+	return s.capacity.reusesSpace() &&
+		a.space.size < s.capacity.needed()+a.space.reserve &&
+		vfs.DiskFree(s.opts.Path) > s.opts.journalReserve()
 }
 
 // fileBytes returns the total size of the main file, the volumes and the journal.

@@ -47,20 +47,28 @@ func TestDropOldestFreesAJournalSegmentWithoutWaitingForMaintenance(t *testing.T
 		o.Quota = 24 << 20
 		o.FileLimit = 128 << 20
 		o.JournalBytes = 32 << 20
-		o.ReuseSpace = true
-		store, err := boltstore.Open(o)
-		if err != nil {
-			t.Fatal(err)
+		open := func() brokertest.Store {
+			store, err := boltstore.Open(o)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			return &brokertest.BoltStore{Store: store}
 		}
 
-		k := brokertest.NewOn(t, &brokertest.BoltStore{Store: store}, func(o *broker.Options) {
-			o.WhenFull = broker.FullDropOldest
-		})
+		// With drop-oldest from the start, the main file would grow along with the backlog.
+		k := brokertest.NewOn(t, open(), nil)
 		buffered := k.Topic("buffered")
 		k.Subscribe(buffered, brokertest.Subscription("s", edge.Exclusive))
 		publishUntilStored(k, buffered, 20)
 
+		k.Stop()
 		edgetest.FillDisk(t, dir)
+		o.ReuseSpace = true
+		k.Store = open()
+		k.Start(func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
+
+		buffered = k.Topic("buffered")
 		publishUntilStored(k, k.Topic("local"), 48)
 
 		if left := buffered.Retention().BacklogBytes(); left < 3<<20 || k.Broker.Stats().Dropped == 0 {

@@ -152,7 +152,7 @@ func TestBuiltLogsThatFillTheDiskDoNotStopLocalControl(t *testing.T) {
 				s.heat(1)
 			}
 
-			if left := s.queueStatus("home/#").BacklogBytes; left < int64(backlogMB)*1e6/3 {
+			if left := s.queueStatus("home/#").BacklogBytes; left < int64(backlogMB)*1e6*2/3 {
 				t.Errorf("local messages have reduced a backlog of %d MB to %d bytes", backlogMB, left)
 			}
 
