@@ -701,8 +701,11 @@ func (d *device) forge() {
 	// With these faults, an ID just above the last send can come into doubt before the device sees it.
 	const widenDoubt = crashes | clones | restores | lostTails | snapshots | forgetting | noDedup
 
+	// The same holds if the cloud has closed the producer, which the device notices only at its next send.
+	isCloseUnnoticed := d.session != nil && d.session.name == name
+
 	id := int64(1 << 40)
-	if !d.has(widenDoubt) && d.oneIn(2) {
+	if !d.has(widenDoubt) && d.oneIn(2) && !isCloseUnnoticed {
 		id = int64(d.sentEnd[run]) + d.rand.Int64N(3)
 	}
 
