@@ -287,8 +287,8 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 	f.expectRefusal(clients.ReasonFor(edge.ErrBadRequest), "Kafka 0.11 or later")
 }
 
+// The test is not parallel, because each request takes seconds of CPU time under the race detector.
 func TestRequestsMayNameAllPartitionsOfAMetadataResponse(t *testing.T) {
-	t.Parallel()
 	c := serve(t).dial()
 	n := maxMetadataPartitions
 	commit := commitRequest("g", "t", 0, "")
