@@ -199,8 +199,7 @@ func (s *costSite) measureReconnect() {
 	s.record("reconnect", float64(s.path.offeredBytes()-before)/1e3)
 }
 
-// measureMemory records the peak resident memory, in MiB, of a busy site that forwards. It is not for Mosquitto,
-// whose bridge can fall behind at this rate, and then holds a backlog in memory.
+// measureMemory records the peak resident memory, in MiB, of a busy Wayside that forwards.
 func (s *costSite) measureMemory() {
 	stop := s.startSensors(busyLoad)
 	time.Sleep(s.run.duration)

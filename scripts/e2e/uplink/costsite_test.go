@@ -248,6 +248,8 @@ func (m *mosquitto) anonymousBytes(t *testing.T) float64 {
 
 func (s *costSite) startMosquitto(in *netNamespace, settings ...string) *mosquitto {
 	config := "user root\nallow_anonymous true\nmax_queued_messages 0\nlog_type error\nlistener 1883 127.0.0.1\n"
+	config += "max_inflight_messages 1000\n" // with the default of 20, a bridge of version 2.1 falls behind busyLoad
+
 	if s.row.timed {
 		config += "set_tcp_nodelay true\n" // shortens its delays, but would add to its traffic
 	}
