@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -308,4 +309,52 @@ func TestOversizedSpareFileIsNotAvailable(t *testing.T) {
 			t.Errorf("file of %d bytes: %d are available and %d usable, want %d", size, available, taken.size, want)
 		}
 	}
+}
+
+// Only the link of the next segment says that a failed record is not part of the log.
+func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
+	var broken atomic.Bool
+	fx := newFixture(t, func(o *Options) {
+		o.Sync = func(f *os.File) error {
+			if broken.Swap(false) {
+				return syscall.EIO
+			}
+
+			return f.Sync()
+		}
+	})
+
+	for i := range 2 {
+		broken.Store(true)
+
+		if _, err := fx.tryAppend(testPayload(i, 100)); !errors.Is(err, syscall.EIO) {
+			t.Fatalf("Append = %v, want the error of the sync", err)
+		}
+
+		if err := fx.log.Start(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	confirmed := fx.mustAppend(testPayload(2, 200))
+
+	// A directory with the name of the first recycled file makes the rename fail.
+	obstacle := filepath.Join(fx.opts.Dir, recycledPrefix+"000001"+segmentSuffix)
+	if err := os.Mkdir(obstacle, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	if fx.log.Release(confirmed.Segment) == nil {
+		t.Fatal("the first Release succeeded")
+	}
+
+	if err := errors.Join(os.Remove(obstacle), fx.log.Release(confirmed.Segment)); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := fx.log.Segments(); len(got) != 1 {
+		t.Errorf("segments in use = %v, want only the current one", got)
+	}
+
+	fx.reopen()
 }

@@ -21,7 +21,8 @@ type preallocator struct {
 
 	createMu sync.Mutex // serializes segment creation, so that numbers are used in order
 
-	lastRecycled uint64 // highest number in the name of a recycled file; used only by the log's owner
+	lastRecycled uint64   // highest number in the name of a recycled file; used only by the log's owner
+	leftovers    []string // paths for which recycle has failed; accessed only by the owner of the log
 
 	mu       sync.Mutex  // guards the fields below; not held during I/O
 	recycled []spareFile // fully allocated files
@@ -265,7 +266,7 @@ func (p *preallocator) allocate(size int64) (spareFile, error) {
 
 // recycle keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
 // it is oversized or undersized; but see Options.KeepFiles.
-func (p *preallocator) recycle(s *segment) error {
+func (p *preallocator) recycle(s *segment) (err error) {
 	p.mu.Lock()
 	spares := len(p.recycled)
 	p.mu.Unlock()
@@ -273,6 +274,12 @@ func (p *preallocator) recycle(s *segment) error {
 	if err := s.file.Close(); err != nil {
 		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
+
+	defer func() {
+		if err != nil {
+			p.leftovers = append(p.leftovers, path)
+		}
+	}()
 
 	wanted := spares < p.opts.MaxRecycled && s.size >= p.opts.SegmentBytes
 	if p.opts.KeepFiles != nil && p.opts.KeepFiles() {
@@ -293,6 +300,19 @@ func (p *preallocator) recycle(s *segment) error {
 	defer p.mu.Unlock()
 
 	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
+
+	return nil
+}
+
+// removeLeftovers deletes the files for which recycle has failed.
+func (p *preallocator) removeLeftovers() error {
+	for len(p.leftovers) > 0 {
+		if err := os.Remove(p.leftovers[0]); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+
+		p.leftovers = p.leftovers[1:]
+	}
 
 	return nil
 }

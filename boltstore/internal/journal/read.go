@@ -71,21 +71,36 @@ func (r *SegmentRef) Unpin() {
 
 // Release recycles the segments whose numbers are below before. It stops at the first pinned
 // segment, and never releases the current one.
+//
+// A segment must not be released while the file of an earlier one remains. That file may end with a failed record,
+// which only the next link excludes. Replay would visit it in place of the confirmed record with the same LSN.
 func (l *Log) Release(before uint64) error {
-	var free []*segment
+	if err := l.prealloc.removeLeftovers(); err != nil {
+		return err
+	}
+
+	for s := l.takeOldest(before); s != nil; s = l.takeOldest(before) {
+		if err := l.prealloc.recycle(s); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// takeOldest removes the oldest segment from those in use and returns it. It returns nil if Release must keep it.
+func (l *Log) takeOldest(before uint64) *segment {
 	l.mu.Lock()
-	for len(l.segments) > 1 && l.segments[0].number < before && l.segments[0].pins == 0 {
-		free = append(free, l.segments[0])
-		l.segments = l.segments[1:]
+	defer l.mu.Unlock()
+
+	if len(l.segments) < 2 || l.segments[0].number >= before || l.segments[0].pins > 0 {
+		return nil
 	}
 
-	l.mu.Unlock()
-	var err error
-	for _, s := range free {
-		err = errors.Join(err, l.prealloc.recycle(s))
-	}
+	s := l.segments[0]
+	l.segments = l.segments[1:]
 
-	return err
+	return s
 }
 
 // Segments returns the numbers of the segments in use, in order. It is safe for concurrent use.
