@@ -311,8 +311,8 @@ func TestOversizedSpareFileIsNotAvailable(t *testing.T) {
 	}
 }
 
-// Only the link of the next segment says that a failed record is not part of the log.
-func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
+// newFixtureAfterFailedSyncs returns a fixture whose first two segments each hold only a record whose sync has failed.
+func newFixtureAfterFailedSyncs(t *testing.T) *fixture {
 	var broken atomic.Bool
 	fx := newFixture(t, func(o *Options) {
 		o.Sync = func(f *os.File) error {
@@ -336,6 +336,12 @@ func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
 		}
 	}
 
+	return fx
+}
+
+// Only the link of the next segment says that a failed record is not part of the log.
+func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
+	fx := newFixtureAfterFailedSyncs(t)
 	confirmed := fx.mustAppend(testPayload(2, 200))
 
 	// A directory with the name of the first recycled file makes the rename fail.
@@ -356,5 +362,39 @@ func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
 		t.Errorf("segments in use = %v, want only the current one", got)
 	}
 
+	if _, err := os.Stat(filepath.Join(fx.opts.Dir, segmentName(1))); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the file of the first segment remains (error %v)", err)
+	}
+
 	fx.reopen()
+}
+
+// A segment without records holds nothing but the link that excludes the failed record before it.
+func TestFailedRecordIsNotReplayedAfterTheNextLinkIsLost(t *testing.T) {
+	for name, destroy := range map[string]func(path string) error{
+		"file deleted": os.Remove,
+		"link damaged": func(path string) error {
+			b, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+
+			b[segmentHeaderSize+FrameHeaderSize] ^= 0xFF
+
+			return os.WriteFile(path, b, 0o600)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx := newFixtureAfterFailedSyncs(t)
+			fx.mustAppend(testPayload(2, 200))
+			second := fx.log.Segments()[1]
+			fx.close()
+
+			if err := destroy(filepath.Join(fx.opts.Dir, segmentName(second))); err != nil {
+				t.Fatal(err)
+			}
+
+			fx.reopen()
+		})
+	}
 }

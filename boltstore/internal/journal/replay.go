@@ -86,13 +86,19 @@ func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 	return list
 }
 
+// segmentEnd is where the log ends in a segment, according to the later segments.
+type segmentEnd struct {
+	offset int64  // from the next link, or the file's size if that link is lost
+	lsn    uint64 // of the nearest later link that is intact; 0 if there is none
+}
+
 // linkSegments follows the links back from the newest segment. It drops segments that a link skips,
-// which were started by failed appends. It returns the end offset of each remaining segment, or the
-// file's size if no link gives the end.
-func (l *Log) linkSegments() (ends []int64, err error) {
+// which were started by failed appends. It returns the end of each remaining segment.
+func (l *Log) linkSegments() (ends []segmentEnd, err error) {
 	var chain, dead []*segment
 	rest := l.segments
 	end := int64(0)
+	linkLSN := uint64(0)
 	for len(rest) > 0 {
 		s := rest[len(rest)-1]
 		rest = rest[:len(rest)-1]
@@ -101,14 +107,14 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 		}
 
 		chain = append(chain, s)
-		ends = append(ends, min(end, s.size))
+		ends = append(ends, segmentEnd{offset: min(end, s.size), lsn: linkLSN})
 		end = 0
 		if s.linkLost {
 			continue
 		}
 
-		before, _, err := s.readLink()
-		if err != nil {
+		var before link
+		if before, linkLSN, err = s.readLink(); err != nil {
 			return nil, err
 		}
 
@@ -144,8 +150,8 @@ func (s *segment) startsAt(before link) bool {
 	return err == nil && s.number > before.prev && l == before
 }
 
-// replaySegment replays the frames of s up to the offset limit.
-func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
+// replaySegment replays the frames of s up to end.
+func (r *replayer) replaySegment(s *segment, end segmentEnd, newest bool) error {
 	if !s.linkLost {
 		_, lsn, err := s.readLink()
 		if err != nil {
@@ -155,6 +161,7 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 		r.expect(lsn)
 	}
 
+	limit := end.offset
 	at := segmentHeaderSize + frameSize(linkSize)
 	s.end = at
 	for at < limit {
@@ -189,6 +196,10 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 			at = nextValid
 
 			continue
+		}
+
+		if f.lsn == end.lsn {
+			break // this append failed, because a later segment continues with the same LSN
 		}
 
 		if f.kind == kindRecord {
