@@ -311,18 +311,23 @@ func TestOversizedSpareFileIsNotAvailable(t *testing.T) {
 	}
 }
 
+const firstRecycledName = recycledPrefix + "000001" + segmentSuffix
+
+// failOnce returns an Options.Sync that fails once each time that broken is set.
+func failOnce(broken *atomic.Bool) func(*os.File) error {
+	return func(f *os.File) error {
+		if broken.Swap(false) {
+			return syscall.EIO
+		}
+
+		return f.Sync()
+	}
+}
+
 // newFixtureAfterFailedSyncs returns a fixture whose first two segments each hold only a record whose sync has failed.
 func newFixtureAfterFailedSyncs(t *testing.T) *fixture {
 	var broken atomic.Bool
-	fx := newFixture(t, func(o *Options) {
-		o.Sync = func(f *os.File) error {
-			if broken.Swap(false) {
-				return syscall.EIO
-			}
-
-			return f.Sync()
-		}
-	})
+	fx := newFixture(t, func(o *Options) { o.Sync = failOnce(&broken) })
 
 	for i := range 2 {
 		broken.Store(true)
@@ -344,17 +349,14 @@ func TestFailedRecordIsNotReplayedAfterAFailedRelease(t *testing.T) {
 	fx := newFixtureAfterFailedSyncs(t)
 	confirmed := fx.mustAppend(testPayload(2, 200))
 
-	// A directory with the name of the first recycled file makes the rename fail.
-	obstacle := filepath.Join(fx.opts.Dir, recycledPrefix+"000001"+segmentSuffix)
-	if err := os.Mkdir(obstacle, 0o700); err != nil {
-		t.Fatal(err)
-	}
-
+	restore := fx.obstruct(firstRecycledName)
 	if fx.log.Release(confirmed.Segment) == nil {
 		t.Fatal("the first Release succeeded")
 	}
 
-	if err := errors.Join(os.Remove(obstacle), fx.log.Release(confirmed.Segment)); err != nil {
+	restore()
+
+	if err := fx.log.Release(confirmed.Segment); err != nil {
 		t.Fatal(err)
 	}
 
@@ -397,4 +399,88 @@ func TestFailedRecordIsNotReplayedAfterTheNextLinkIsLost(t *testing.T) {
 			fx.reopen()
 		})
 	}
+}
+
+// obstruct makes renames to name, and its removal, fail until the returned function is called.
+func (fx *fixture) obstruct(name string) (restore func()) {
+	fx.t.Helper()
+	path := filepath.Join(fx.opts.Dir, name)
+	_ = os.Rename(path, path+".saved") // the file need not exist
+	if err := os.MkdirAll(filepath.Join(path, "child"), 0o700); err != nil {
+		fx.t.Fatal(err)
+	}
+
+	return func() {
+		if err := os.RemoveAll(path); err != nil {
+			fx.t.Fatal(err)
+		}
+
+		_ = os.Rename(path+".saved", path)
+	}
+}
+
+// A full disk has no room for another file, so the log must not lose track of one after an error.
+func TestFullDiskReusesAFileAfterAnError(t *testing.T) {
+	for _, failing := range []string{"release", "activation", "first write"} {
+		t.Run(failing, func(t *testing.T) {
+			var full, broken atomic.Bool
+			var fx *fixture
+			fx = newFixture(t, func(o *Options) {
+				o.KeepFiles = full.Load
+				o.Sync = failOnce(&broken)
+				o.hooks.create = func() error {
+					if full.Load() && fx.log.prealloc.readyBytes() == 0 {
+						return syscall.ENOSPC
+					}
+
+					return nil
+				}
+			})
+
+			err := fx.log.Prepare()
+			full.Store(true)
+			for err == nil {
+				_, err = fx.tryAppend(testPayload(1, 3000))
+			}
+
+			restore := func() {}
+			switch failing {
+			case "release":
+				restore = fx.obstruct(firstRecycledName)
+			case "activation":
+				restore = fx.obstruct(segmentName(3))
+			case "first write":
+				broken.Store(true)
+			}
+
+			// The background goroutine may meet the error instead, so these results are not checked.
+			_ = fx.log.Release(2)
+			_, _ = fx.tryAppend(testPayload(2, 3000))
+			restore()
+
+			if fx.log.Failed() != nil {
+				err = fx.log.Start()
+			} else {
+				err = fx.log.Release(2)
+			}
+
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			fx.mustAppend(testPayload(3, 3000))
+		})
+	}
+}
+
+func TestFailedRecordIsNotReplayedAfterAFailedRemove(t *testing.T) {
+	fx := newFixtureAfterFailedSyncs(t)
+	fx.mustAppend(testPayload(2, 200))
+	restore := fx.obstruct(segmentName(1))
+	if fx.log.Remove() == nil {
+		t.Fatal("Remove succeeded")
+	}
+
+	restore()
+	fx.reopen()
 }

@@ -77,11 +77,7 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 		return nil, 0, err
 	}
 
-	slices.SortFunc(names, func(a, b os.DirEntry) int { // newest first
-		x, _ := parseFileNumber(a.Name(), segmentPrefix)
-		y, _ := parseFileNumber(b.Name(), segmentPrefix)
-		return cmp.Compare(y, x)
-	})
+	slices.SortFunc(names, newestFirst)
 
 	for _, e := range names {
 		path := filepath.Join(l.opts.Dir, e.Name())
@@ -113,6 +109,13 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 	l.checkEnd()
 
 	return recycled, highest, nil
+}
+
+// newestFirst orders segment files by descending number.
+func newestFirst(a, b os.DirEntry) int {
+	x, _ := parseFileNumber(a.Name(), segmentPrefix)
+	y, _ := parseFileNumber(b.Name(), segmentPrefix)
+	return cmp.Compare(y, x)
 }
 
 // checkEnd records whether the newest segment is missing or truncated.
@@ -249,7 +252,7 @@ func (l *Log) Start() error {
 // resume makes the last replayed segment the current one if it has free space. Data after its end
 // can never become valid: each record is one frame, and only the last can be torn.
 func (l *Log) resume() bool {
-	if l.current != nil || len(l.segments) == 0 {
+	if l.current != nil || l.failed != nil || len(l.segments) == 0 {
 		return false
 	}
 
@@ -414,18 +417,23 @@ func (l *Log) checkNotUnlinked() error {
 
 // switchSegment makes a new segment with at least need free bytes the current one.
 func (l *Log) switchSegment(need int64) error {
+	// A segment whose first write has failed never joined the log. On a full disk, its file is the only one left.
+	if l.current != nil && l.current.end == 0 {
+		if err := l.prealloc.recycle(l.current); err != nil {
+			return err
+		}
+
+		l.current = nil
+	}
+
 	need += segmentHeaderSize + frameSize(linkSize)
 	s, err := l.prealloc.get(need)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errNoSegment, err)
 	}
 
-	failed := l.current
 	l.current = s
 	l.offset = segmentHeaderSize
-	if failed != nil && failed.end == 0 { // it never joined the log; recycle it so that retries do not accumulate files
-		return l.prealloc.recycle(failed)
-	}
 
 	return nil
 }
@@ -496,18 +504,31 @@ func Exists(dir string) (bool, error) {
 	}), err
 }
 
-// Remove closes the journal and deletes its files.
+// Remove closes the journal and durably deletes its files. Like Release, it begins with the oldest segment and stops
+// at the first error.
 func (l *Log) Remove() error {
-	err := l.Close() // first, to stop the preallocator from creating files
-	names, readErr := os.ReadDir(l.opts.Dir)
-	err = errors.Join(err, readErr)
-	for _, e := range names {
+	if err := l.Close(); err != nil { // first, to stop the preallocator from creating files
+		return err
+	}
+
+	names, err := os.ReadDir(l.opts.Dir)
+	if err != nil {
+		return err
+	}
+
+	slices.SortFunc(names, newestFirst)
+
+	for _, e := range slices.Backward(names) {
 		_, isSegment := parseFileNumber(e.Name(), segmentPrefix)
 		_, isRecycled := parseFileNumber(e.Name(), recycledPrefix)
-		if isSegment || isRecycled {
-			err = errors.Join(err, os.Remove(filepath.Join(l.opts.Dir, e.Name())))
+		if !isSegment && !isRecycled {
+			continue
+		}
+
+		if err := os.Remove(filepath.Join(l.opts.Dir, e.Name())); err != nil {
+			return err
 		}
 	}
 
-	return err
+	return vfs.SyncDir(l.opts.Dir)
 }

@@ -16,6 +16,7 @@ type Options struct {
 	// MaxRecycled is the number of released segments that are kept for reuse.
 	MaxRecycled int
 	// KeepFiles, if not nil, reports whether every released segment that can be reused must be kept.
+	// It must be safe for concurrent use.
 	KeepFiles func() bool
 
 	// ReadOnly prevents changes to the directory. Start, Append and Release must not be called.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"wayside/boltstore/internal/vfs"
@@ -21,8 +22,7 @@ type preallocator struct {
 
 	createMu sync.Mutex // serializes segment creation, so that numbers are used in order
 
-	lastRecycled uint64   // highest number in the name of a recycled file; used only by the log's owner
-	leftovers    []string // paths for which recycle has failed; accessed only by the owner of the log
+	lastRecycled uint64 // highest number in the name of a recycled file; used only by the log's owner
 
 	mu       sync.Mutex  // guards the fields below; not held during I/O
 	recycled []spareFile // fully allocated files
@@ -119,6 +119,10 @@ func (p *preallocator) get(size int64) (*segment, error) {
 	p.mu.Unlock()
 	if s != nil && size > s.size { // recycle it, because numbers must be used in order
 		if err := p.recycle(s); err != nil {
+			p.mu.Lock()
+			p.ready = s
+			p.mu.Unlock()
+
 			return nil, err
 		}
 
@@ -147,7 +151,7 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 
 	f, err := vfs.OpenFile(spare.path, os.O_RDWR, 0)
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, p.putBack(spare))
 	}
 
 	p.mu.Lock()
@@ -162,10 +166,33 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 	}
 	p.mu.Unlock()
 	if err := s.activate(p.opts.Dir, spare.path); err != nil {
-		return nil, errors.Join(err, f.Close())
+		if _, err := os.Lstat(spare.path); errors.Is(err, os.ErrNotExist) { // activate has renamed it
+			spare.path = filepath.Join(p.opts.Dir, segmentName(s.number))
+		}
+
+		return nil, errors.Join(err, f.Close(), p.putBack(spare))
 	}
 
 	return s, nil
+}
+
+// putBack disposes of a file that has failed to become a segment. The file itself may be the cause, so it is kept
+// only if the disk may have no room for another.
+func (p *preallocator) putBack(f spareFile) error {
+	if !p.keepsFiles() || strings.HasSuffix(f.path, tempSuffix) { // allocate reuses the temporary name
+		return os.Remove(f.path)
+	}
+
+	if _, err := os.Lstat(f.path); err != nil {
+		return err
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.recycled = append(p.recycled, f)
+
+	return nil
 }
 
 // activate writes the header, renames the file to its segment name and marks it as unused.
@@ -264,25 +291,32 @@ func (p *preallocator) allocate(size int64) (spareFile, error) {
 	return spareFile{path: path, size: size}, nil
 }
 
-// recycle keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
-// it is oversized or undersized; but see Options.KeepFiles.
-func (p *preallocator) recycle(s *segment) (err error) {
-	p.mu.Lock()
-	spares := len(p.recycled)
-	p.mu.Unlock()
-	path := filepath.Join(p.opts.Dir, segmentName(s.number))
+// recycle disposes of a segment's file and closes it. After an error, the segment is unchanged.
+func (p *preallocator) recycle(s *segment) error {
+	if err := p.keepOrDelete(s); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+
 	if err := s.file.Close(); err != nil {
 		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
 
-	defer func() {
-		if err != nil {
-			p.leftovers = append(p.leftovers, path)
-		}
-	}()
+	return nil
+}
 
+// keepsFiles returns the result of Options.KeepFiles, or false without one.
+func (p *preallocator) keepsFiles() bool { return p.opts.KeepFiles != nil && p.opts.KeepFiles() }
+
+// keepOrDelete keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
+// it is oversized or undersized; but see Options.KeepFiles.
+func (p *preallocator) keepOrDelete(s *segment) error {
+	p.mu.Lock()
+	spares := len(p.recycled)
+	p.mu.Unlock()
+
+	path := filepath.Join(p.opts.Dir, segmentName(s.number))
 	wanted := spares < p.opts.MaxRecycled && s.size >= p.opts.SegmentBytes
-	if p.opts.KeepFiles != nil && p.opts.KeepFiles() {
+	if p.keepsFiles() {
 		wanted = s.size >= p.minPrepared()
 	}
 
@@ -292,7 +326,9 @@ func (p *preallocator) recycle(s *segment) (err error) {
 
 	p.lastRecycled++
 	name := filepath.Join(p.opts.Dir, fmt.Sprintf("%s%06d%s", recycledPrefix, p.lastRecycled, segmentSuffix))
-	if err := os.Rename(path, name); err != nil {
+	if err := os.Rename(path, name); vfs.IsFull(err) { // the directory has no room for another name
+		return os.Remove(path)
+	} else if err != nil {
 		return err
 	}
 
@@ -300,19 +336,6 @@ func (p *preallocator) recycle(s *segment) (err error) {
 	defer p.mu.Unlock()
 
 	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
-
-	return nil
-}
-
-// removeLeftovers deletes the files for which recycle has failed.
-func (p *preallocator) removeLeftovers() error {
-	for len(p.leftovers) > 0 {
-		if err := os.Remove(p.leftovers[0]); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-
-		p.leftovers = p.leftovers[1:]
-	}
 
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"syscall"
 )
 
@@ -70,17 +71,17 @@ func (r *SegmentRef) Unpin() {
 }
 
 // Release recycles the segments whose numbers are below before. It stops at the first pinned
-// segment, and never releases the current one.
+// segment, and never releases the current one. A segment that cannot be recycled stays in use.
 //
 // A segment must not be released while the file of an earlier one remains. That file may end with a failed record,
 // which only the next link excludes. Replay would visit it in place of the confirmed record with the same LSN.
 func (l *Log) Release(before uint64) error {
-	if err := l.prealloc.removeLeftovers(); err != nil {
-		return err
-	}
-
 	for s := l.takeOldest(before); s != nil; s = l.takeOldest(before) {
 		if err := l.prealloc.recycle(s); err != nil {
+			l.mu.Lock()
+			l.segments = slices.Insert(l.segments, 0, s)
+			l.mu.Unlock()
+
 			return err
 		}
 	}

@@ -137,7 +137,9 @@ func (l *Log) linkSegments() (ends []segmentEnd, err error) {
 			continue
 		}
 
-		err = errors.Join(err, l.prealloc.recycle(s))
+		if recycleErr := l.prealloc.recycle(s); recycleErr != nil {
+			err = errors.Join(err, recycleErr, s.file.Close())
+		}
 	}
 
 	return ends, err
