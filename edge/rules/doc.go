@@ -26,7 +26,7 @@
 //  3. What a replay could not repeat is checkpointed before it has any output: a timer, a changed
 //     rule, a correction of the clock, and a gap in the input.
 //
-// A checkpoint is also saved a minute or a MiB of input after the previous one, at half of the
+// A checkpoint is also saved within a minute or a MiB of input after the previous one, at half of the
 // source's backlog quota, at a stop, and before the worker waits, so that processed input does not
 // hold a quota.
 //

@@ -33,8 +33,8 @@ type Options struct {
 	// Copied is set at the first start of a restored backup.
 	Copied bool
 
-	// CheckpointInterval is the longest time for which processed input stays unacknowledged, and
-	// would be replayed after a crash. The default is one minute.
+	// CheckpointInterval is the time from processing input to the start of the checkpoint that acknowledges it.
+	// The default is 55 seconds, so that the checkpoint is durable within a minute.
 	CheckpointInterval time.Duration
 	// RetryInterval is the longest backoff of a rule that cannot proceed. The default is 5 seconds.
 	RetryInterval time.Duration
@@ -100,7 +100,7 @@ type removal struct {
 // A broker without rules needs a Manager too, to finish those of an earlier run.
 func New(o Options) (*Manager, error) {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, time.Minute)
+	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 55*time.Second)
 	o.RetryInterval = cmp.Or(o.RetryInterval, 5*time.Second)
 	m := &Manager{
 		opts:     o,

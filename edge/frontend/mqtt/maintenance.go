@@ -17,7 +17,7 @@ const (
 
 	// A checkpoint costs a sync. Retained messages change often, so they gather for longer.
 	checkpointInterval         = 10 * time.Second
-	retainedCheckpointInterval = time.Minute
+	retainedCheckpointInterval = time.Minute - checkpointInterval/2 // between two ticks, so every sixth is due
 	maxCheckpointBytes         = 1 << 20
 	// unstoredSaveInterval is how often the retained values of unstored messages are saved.
 	unstoredSaveInterval = 30 * time.Minute
