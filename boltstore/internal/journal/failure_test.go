@@ -439,6 +439,7 @@ func TestFullDiskReusesAFileAfterAnError(t *testing.T) {
 
 			err := fx.log.Prepare()
 			full.Store(true)
+
 			for err == nil {
 				_, err = fx.tryAppend(testPayload(1, 3000))
 			}
@@ -483,4 +484,63 @@ func TestFailedRecordIsNotReplayedAfterAFailedRemove(t *testing.T) {
 
 	restore()
 	fx.reopen()
+}
+
+func TestStartAvoidsAFileWhoseSyncKeepsFailing(t *testing.T) {
+	var armed bool
+	var bad os.FileInfo
+	fx := newFixture(t, func(o *Options) {
+		o.Sync = func(f *os.File) error {
+			info, err := f.Stat()
+			if armed && bad == nil {
+				bad = info
+			}
+
+			if os.SameFile(info, bad) {
+				return syscall.EIO
+			}
+
+			return err
+		}
+	})
+
+	if err := fx.log.Prepare(); err != nil {
+		t.Fatal(err)
+	}
+
+	armed = true
+
+	if err := fx.log.Start(); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("Start = %v, want the error of the sync", err)
+	}
+
+	if err := fx.log.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.mustAppend(testPayload(1, 100))
+}
+
+// The failed record fills the gap that the missing one leaves, so the LSNs show no loss.
+func TestMissingSegmentAfterAFailedRecordIsReported(t *testing.T) {
+	fx := newFixtureAfterFailedSyncs(t)
+	name := segmentName(fx.mustAppend(testPayload(2, 200)).Segment)
+	fx.reopen()
+	fx.close()
+
+	if err := os.Remove(filepath.Join(fx.opts.Dir, name)); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.open(0)
+
+	if damage := fx.log.Damage(); len(damage) != 1 || !strings.Contains(damage[0], name) {
+		t.Errorf("Damage() = %q, want a report of %s", damage, name)
+	}
+
+	fx.open(1)
+
+	if damage := fx.log.Damage(); len(damage) > 0 {
+		t.Errorf("Damage() after a checkpoint = %q, want none", damage)
+	}
 }

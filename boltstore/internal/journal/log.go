@@ -209,8 +209,8 @@ func (l *Log) setAside(path string, cause error) error {
 	return os.Rename(path, path+".damaged")
 }
 
-// Damage describes the corrupt and missing files that Open found, and after Replay also a segment whose start is
-// damaged and that has records after the checkpoint. Replay reports the lost records, if they can be determined.
+// Damage describes the corrupt and missing files that Open found, and after Replay also a segment whose link is
+// lost and that may have records after the checkpoint. Replay reports the lost records, if they can be determined.
 func (l *Log) Damage() []string { return l.damage }
 
 // Start continues the log in a new segment and returns when its link is durable. If the disk is
@@ -417,8 +417,10 @@ func (l *Log) checkNotUnlinked() error {
 
 // switchSegment makes a new segment with at least need free bytes the current one.
 func (l *Log) switchSegment(need int64) error {
-	// A segment whose first write has failed never joined the log. On a full disk, its file is the only one left.
+	// A segment whose first write has failed never joined the log. Its file may have a bad sector, so another is
+	// prepared first. If the disk is too full for that, get reuses the file.
 	if l.current != nil && l.current.end == 0 {
+		_ = l.prealloc.prepare()
 		if err := l.prealloc.recycle(l.current); err != nil {
 			return err
 		}

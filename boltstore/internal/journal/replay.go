@@ -54,9 +54,17 @@ func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error)
 			return nil, fmt.Errorf("replay journal: %w", err)
 		}
 
-		note := "the start of " + segmentName(s.number) + " is damaged"
-		if s.linkLost && r.next > checkpoint+1 && !slices.Contains(l.damage, note) {
-			l.damage = append(l.damage, note)
+		if r.next <= checkpoint+1 {
+			continue
+		}
+
+		if s.linkLost {
+			l.addDamage("the start of " + segmentName(s.number) + " is damaged")
+		}
+
+		// A missing record leaves no gap if a failed one with the same LSN has taken its place.
+		if end := ends[i]; end.missing > 0 && r.next == end.lsn {
+			l.addDamage(segmentName(end.missing) + " is missing or unreadable")
 		}
 	}
 
@@ -64,6 +72,13 @@ func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error)
 	l.torn = r.torn
 
 	return r.gapsAfterCheckpoint(), nil
+}
+
+// addDamage adds a note to the result of Damage, unless an earlier Replay has done so.
+func (l *Log) addDamage(note string) {
+	if !slices.Contains(l.damage, note) {
+		l.damage = append(l.damage, note)
+	}
 }
 
 // Torn reports whether Replay discarded an incomplete last record. That is normal after a power
@@ -88,8 +103,9 @@ func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 
 // segmentEnd is where the log ends in a segment, according to the later segments.
 type segmentEnd struct {
-	offset int64  // from the next link, or the file's size if that link is lost
-	lsn    uint64 // of the nearest later link that is intact; 0 if there is none
+	offset  int64  // from the next link, or the file's size if that link is lost
+	lsn     uint64 // of the nearest later link that is intact; 0 if there is none
+	missing uint64 // the number of a missing segment to which the next link refers, or 0
 }
 
 // linkSegments follows the links back from the newest segment. It drops segments that a link skips,
@@ -97,24 +113,23 @@ type segmentEnd struct {
 func (l *Log) linkSegments() (ends []segmentEnd, err error) {
 	var chain, dead []*segment
 	rest := l.segments
-	end := int64(0)
-	linkLSN := uint64(0)
+	var end segmentEnd
 	for len(rest) > 0 {
 		s := rest[len(rest)-1]
 		rest = rest[:len(rest)-1]
-		if end == 0 {
-			end = s.size
+		if end.offset == 0 || end.offset > s.size {
+			end.offset = s.size
 		}
 
 		chain = append(chain, s)
-		ends = append(ends, segmentEnd{offset: min(end, s.size), lsn: linkLSN})
-		end = 0
+		ends = append(ends, end)
+		end = segmentEnd{lsn: end.lsn}
 		if s.linkLost {
 			continue
 		}
 
 		var before link
-		if before, linkLSN, err = s.readLink(); err != nil {
+		if before, end.lsn, err = s.readLink(); err != nil {
 			return nil, err
 		}
 
@@ -124,7 +139,9 @@ func (l *Log) linkSegments() (ends []segmentEnd, err error) {
 		}
 
 		if len(rest) > 0 && rest[len(rest)-1].number == before.prev {
-			end = before.end
+			end.offset = before.end
+		} else {
+			end.missing = before.prev
 		}
 	}
 
