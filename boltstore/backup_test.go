@@ -619,3 +619,17 @@ func TestRestoreDoesNotFollowAReplacedStagingDirectory(t *testing.T) {
 		t.Errorf("the restore changed another directory, or did not fail: %v", err)
 	}
 }
+
+// appendWhenRoom appends, and retries while the store is full, as a topic does. A slow backup fills a journal as small
+// as that of the tests.
+func appendWhenRoom(l edge.Log, data string) (edge.Entry, error) {
+	e, err := tryAppend(l, data)
+	for deadline := time.Now().Add(time.Minute); errors.Is(err, edge.ErrStoreFull) && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+		if err = await(l.Recover); err == nil {
+			e, err = tryAppend(l, data)
+		}
+	}
+
+	return e, err
+}

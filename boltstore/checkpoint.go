@@ -75,6 +75,7 @@ type checkpointer struct {
 	retryAt       time.Time        // end of the backoff after a failed step
 	warnedAt      time.Time        // when a failed step was last logged
 	refillAt      time.Time        // end of the backoff for refillReserve
+	readerWait    time.Duration    // time that appends have waited for readers since the journal became oversized
 
 	checkpointTopics, flushTopics, flushBytes vfs.StepSize
 }
@@ -302,16 +303,64 @@ func (cp *checkpointer) journalLimit(appendBytes int) int64 {
 	return cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
 }
 
+// oversized reports whether the journal exceeds limit bytes by so much that an append would be refused.
+func (cp *checkpointer) oversized(limit int64) bool {
+	return cp.store.table.Journal.UsedBytes() > 2*limit
+}
+
 // maxStepsForRoom returns for how many steps an append may wait while the journal exceeds limit bytes.
 func (cp *checkpointer) maxStepsForRoom(limit int64) int {
 	switch {
-	case cp.store.table.Journal.UsedBytes() > 2*limit: // the append would be refused
+	case cp.oversized(limit):
 		return maxStepsWhenOversized
 	case cp.store.reclaimer.urgent():
 		return maxStepsWhenReclaiming
 	}
 
 	return maxStepsWhenJournalFull
+}
+
+// canStep reports whether neither a failure of the store nor a backoff prevents steps.
+func (cp *checkpointer) canStep() bool {
+	return cp.store.committer.failure() == nil && !time.Now().Before(cp.retryAt)
+}
+
+// A read pins a segment only briefly, so an append waits for it instead of being refused. The wait delays all commits,
+// and a backup can pin segments for a long time. All appends therefore share one limit until the journal has room.
+const (
+	maxReaderWait      = 3 * time.Second
+	readerPollInterval = 10 * time.Millisecond
+)
+
+// waitForReader is called after a step without progress. It sleeps briefly and reports true if an append would
+// otherwise be refused because a reader has pinned the oldest segment.
+func (cp *checkpointer) waitForReader(limit int64) bool {
+	wouldRefuse := cp.oversized(limit) && !cp.store.capacity.keepsFiles()
+	pinned := cp.canStep() && len(cp.store.table.Journal.Segments()) > 1 // nothing else stops a flush
+	if !wouldRefuse || !pinned || cp.readerWait >= maxReaderWait {
+		return false
+	}
+
+	began := time.Now()
+	time.Sleep(readerPollInterval)
+	cp.readerWait += time.Since(began)
+
+	return true
+}
+
+// flushToLimit runs a bounded number of steps, and reports whether the journal then uses at most limit bytes.
+func (cp *checkpointer) flushToLimit(limit int64) bool {
+	for i := 0; cp.store.table.Journal.UsedBytes() > limit && i < cp.maxStepsForRoom(limit); i++ {
+		if !cp.step() && !cp.waitForReader(limit) {
+			break
+		}
+	}
+
+	if !cp.oversized(limit) {
+		cp.readerWait = 0
+	}
+
+	return cp.store.table.Journal.UsedBytes() <= limit
 }
 
 // reserveJournal makes room in the journal for the given number of appended bytes, or returns
@@ -332,14 +381,8 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 	}
 
 	limit := cp.journalLimit(appendBytes)
-	for i := 0; i < cp.maxStepsForRoom(limit); i++ {
-		if cp.store.table.Journal.UsedBytes() <= limit {
-			return nil
-		}
-
-		if !cp.step() {
-			break
-		}
+	if cp.flushToLimit(limit) {
+		return nil
 	}
 
 	// On a full disk, the journal cannot grow and keeps its segments, even those from a higher file limit. Only the
@@ -349,7 +392,7 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 	}
 
 	// Allow more if flushing merely lags, or a reader has pinned the oldest segment.
-	if cp.store.committer.failure() == nil && !time.Now().Before(cp.retryAt) {
+	if cp.canStep() {
 		limit *= 2
 	}
 

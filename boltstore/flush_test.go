@@ -56,7 +56,7 @@ func TestReadsDuringFlush(t *testing.T) {
 	}
 
 	for n := range rounds * 20 {
-		if _, err := appendWhenRoom(l, fmt.Sprint(n, " ", text)); err != nil {
+		if _, err := tryAppend(l, fmt.Sprint(n, " ", text)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -76,20 +76,6 @@ func TestReadsDuringFlush(t *testing.T) {
 	if err := readWhole(l); err != nil {
 		t.Fatal(err)
 	}
-}
-
-// appendWhenRoom appends, and retries while the store is full, as a topic does. A reader that is descheduled
-// while it pins a segment fills a journal as small as that of the tests.
-func appendWhenRoom(l edge.Log, data string) (edge.Entry, error) {
-	e, err := tryAppend(l, data)
-	for deadline := time.Now().Add(time.Minute); errors.Is(err, edge.ErrStoreFull) && time.Now().Before(deadline); {
-		time.Sleep(time.Millisecond)
-		if err = await(l.Recover); err == nil {
-			e, err = tryAppend(l, data)
-		}
-	}
-
-	return e, err
 }
 
 // readWhole reads all entries and verifies their order.
@@ -123,6 +109,51 @@ func readWhole(l edge.Log) error {
 	}
 
 	return nil
+}
+
+// pinFullJournal pins the current segment, as a reader does, and fills the journal with one large message. The
+// returned function ends the read.
+func pinFullJournal(t *testing.T, s *Store, l edge.Log) (unpin func()) {
+	t.Helper()
+	mustAppend(t, l, "first")
+	unpin = sync.OnceFunc(s.table.Journal.Pin(slices.Max(s.table.Journal.Segments())).Unpin)
+	t.Cleanup(unpin)
+	mustAppend(t, l, string(randomData(1, int(2*s.checkpointer.journalLimit(0)))))
+
+	return unpin
+}
+
+func TestAppendToAFullJournalWaitsForAReader(t *testing.T) {
+	s := mustOpen(t, testOptions(t))
+	l := mustOpenLog(t, s, "a", "c")
+
+	time.AfterFunc(200*time.Millisecond, pinFullJournal(t, s, l))
+	mustAppend(t, l, "next")
+}
+
+func TestStalledReaderRejectsAppendsOnlyUntilItEnds(t *testing.T) {
+	t.Parallel()
+
+	s := mustOpen(t, testOptions(t))
+	l := mustOpenLog(t, s, "a", "c")
+	unpin := pinFullJournal(t, s, l)
+
+	// If each append waited, one of them would outlast the reader and succeed.
+	defer time.AfterFunc(10*maxReaderWait, unpin).Stop()
+
+	for range 20 {
+		if _, err := tryAppend(l, "rejected"); !errors.Is(err, edge.ErrStoreFull) {
+			t.Fatalf("got %v, want %v", err, edge.ErrStoreFull)
+		}
+
+		must(t, await(l.Recover))
+	}
+
+	unpin()
+
+	// The store waits for the next reader again.
+	time.AfterFunc(200*time.Millisecond, pinFullJournal(t, s, l))
+	mustAppend(t, l, "next")
 }
 
 func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
