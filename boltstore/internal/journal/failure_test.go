@@ -486,7 +486,7 @@ func TestFailedRecordIsNotReplayedAfterAFailedRemove(t *testing.T) {
 	fx.reopen()
 }
 
-func TestStartAvoidsAFileWhoseSyncKeepsFailing(t *testing.T) {
+func TestFileWhoseSyncKeepsFailingIsNotReused(t *testing.T) {
 	var armed bool
 	var bad os.FileInfo
 	fx := newFixture(t, func(o *Options) {
@@ -494,6 +494,7 @@ func TestStartAvoidsAFileWhoseSyncKeepsFailing(t *testing.T) {
 			info, err := f.Stat()
 			if armed && bad == nil {
 				bad = info
+				keepInode(t, f)
 			}
 
 			if os.SameFile(info, bad) {
@@ -504,9 +505,17 @@ func TestStartAvoidsAFileWhoseSyncKeepsFailing(t *testing.T) {
 		}
 	})
 
-	if err := fx.log.Prepare(); err != nil {
-		t.Fatal(err)
+	// Afterwards, the log has a prepared segment and a recycled file.
+	cycleSegments := func() {
+		for range 30 {
+			at := fx.mustAppend(testPayload(1, 3000))
+			if err := errors.Join(fx.log.Prepare(), fx.log.Release(at.Segment)); err != nil {
+				t.Fatal(err)
+			}
+		}
 	}
+
+	cycleSegments()
 
 	armed = true
 
@@ -518,7 +527,18 @@ func TestStartAvoidsAFileWhoseSyncKeepsFailing(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	fx.mustAppend(testPayload(1, 100))
+	cycleSegments()
+}
+
+// keepInode prevents a new file from getting the inode number of f until the test ends.
+func keepInode(t *testing.T, f *os.File) {
+	t.Helper()
+	fd, err := syscall.Dup(int(f.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = syscall.Close(fd) })
 }
 
 // The failed record fills the gap that the missing one leaves, so the LSNs show no loss.

@@ -417,11 +417,9 @@ func (l *Log) checkNotUnlinked() error {
 
 // switchSegment makes a new segment with at least need free bytes the current one.
 func (l *Log) switchSegment(need int64) error {
-	// A segment whose first write has failed never joined the log. Its file may have a bad sector, so another is
-	// prepared first. If the disk is too full for that, get reuses the file.
+	// A segment whose first write has failed never joined the log.
 	if l.current != nil && l.current.end == 0 {
-		_ = l.prealloc.prepare()
-		if err := l.prealloc.recycle(l.current); err != nil {
+		if err := l.prealloc.replace(l.current); err != nil {
 			return err
 		}
 

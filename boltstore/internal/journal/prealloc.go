@@ -151,7 +151,7 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 
 	f, err := vfs.OpenFile(spare.path, os.O_RDWR, 0)
 	if err != nil {
-		return nil, errors.Join(err, p.putBack(spare))
+		return nil, errors.Join(err, p.disposeFailed(spare))
 	}
 
 	p.mu.Lock()
@@ -170,15 +170,15 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 			spare.path = filepath.Join(p.opts.Dir, segmentName(s.number))
 		}
 
-		return nil, errors.Join(err, f.Close(), p.putBack(spare))
+		return nil, errors.Join(err, f.Close(), p.disposeFailed(spare))
 	}
 
 	return s, nil
 }
 
-// putBack disposes of a file that has failed to become a segment. The file itself may be the cause, so it is kept
-// only if the disk may have no room for another.
-func (p *preallocator) putBack(f spareFile) error {
+// disposeFailed disposes of a file that has failed to become a segment. The file itself may be the cause, so it is
+// kept only if the disk may have no room for another.
+func (p *preallocator) disposeFailed(f spareFile) error {
 	if !p.keepsFiles() || strings.HasSuffix(f.path, tempSuffix) { // allocate reuses the temporary name
 		return os.Remove(f.path)
 	}
@@ -302,6 +302,16 @@ func (p *preallocator) recycle(s *segment) error {
 	}
 
 	return nil
+}
+
+// replace is like recycle for a segment whose first write has failed. Its file may have a bad sector, so replace
+// prepares another and deletes this one. On a full disk, the file is recycled instead.
+func (p *preallocator) replace(s *segment) error {
+	if p.prepare() == nil && !p.keepsFiles() {
+		_ = os.Remove(filepath.Join(p.opts.Dir, segmentName(s.number))) // recycle handles a file that remains
+	}
+
+	return p.recycle(s)
 }
 
 // keepsFiles returns the result of Options.KeepFiles, or false without one.
