@@ -31,9 +31,8 @@ type ringDistance struct {
 // chooseActive returns the index of the candidate to activate, or -1 if there is none. Only
 // candidates with the best priority are eligible. For a partition, it picks the one whose rank by
 // name is the partition index modulo their number. For other topics partition is -1 and a hash ring
-// decides. current is the index of the active candidate, or -1; it wins ties against consumers with
-// the same name.
-func chooseActive(topic string, partition int, candidates []candidate, current int) int {
+// decides.
+func chooseActive(topic string, partition int, candidates []candidate) int {
 	var best []int // indexes into candidates
 	for i, c := range candidates {
 		if len(best) > 0 && c.priority > candidates[best[0]].priority {
@@ -47,11 +46,8 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 		best = append(best, i)
 	}
 
-	switch {
-	case len(best) == 0:
+	if len(best) == 0 {
 		return -1
-	case partition < 0:
-		return chooseByHashRing(topic, candidates, best, current)
 	}
 
 	slices.SortFunc(best, func(i, j int) int {
@@ -59,20 +55,22 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 			cmp.Compare(candidates[i].joinOrder, candidates[j].joinOrder))
 	})
 
+	if partition < 0 {
+		return chooseByHashRing(topic, candidates, best)
+	}
+
 	return best[partition%len(best)]
 }
 
 // chooseByHashRing returns the eligible candidate that owns the first point at or after the topic's
-// hash. On a tie it prefers the current one, then the last to join.
-func chooseByHashRing(topic string, candidates []candidate, eligible []int, current int) int {
+// hash. eligible is sorted by name and join order. As in Pulsar, the last one wins a tie.
+func chooseByHashRing(topic string, candidates []candidate, eligible []int) int {
 	target := ringHash([]byte(topic))
 	chosen := -1
 	nearest := uint32(0)
 	for _, i := range eligible {
 		distance := candidates[i].distance(target)
-		tie := chosen >= 0 && distance == nearest && chosen != current &&
-			(i == current || candidates[i].joinOrder > candidates[chosen].joinOrder)
-		if chosen < 0 || distance < nearest || tie {
+		if chosen < 0 || distance <= nearest {
 			chosen = i
 			nearest = distance
 		}

@@ -64,26 +64,24 @@ func TestChooseActiveMatchesPulsar(t *testing.T) {
 			candidates = append(candidates, s)
 		}
 
-		if got := chooseActive(c.topic, c.partition, candidates, -1); candidates[got].name != c.want {
+		if got := chooseActive(c.topic, c.partition, candidates); candidates[got].name != c.want {
 			t.Errorf("%s of %v: %s, want %s", c.topic, c.names, candidates[got].name, c.want)
 		}
 	}
 }
 
 func TestChooseActiveWithEqualNames(t *testing.T) {
-	if got := chooseActive("t", -1, nil, -1); got != -1 {
+	if got := chooseActive("t", -1, nil); got != -1 {
 		t.Errorf("without candidates: got %d, want -1", got)
 	}
 
 	sameName := []candidate{{name: "same", joinOrder: 5}, {name: "same", joinOrder: 3}, {name: "same", joinOrder: 4}}
-	for current, want := range map[int]int{-1: 0, 0: 0, 1: 1, 2: 2} {
-		if got := chooseActive("t", -1, sameName, current); got != want {
-			t.Errorf("with %d active: %d, want %d", current, got, want)
-		}
+	if got := chooseActive("t", -1, sameName); got != 0 {
+		t.Errorf("got %d, want 0, the last to join", got)
 	}
 
 	for partition, want := range []int{1, 2, 0, 1} {
-		if got := chooseActive("t", partition, sameName, -1); got != want {
+		if got := chooseActive("t", partition, sameName); got != want {
 			t.Errorf("partition %d: %d, want %d", partition, got, want)
 		}
 	}
@@ -104,7 +102,7 @@ func TestChooseActiveIsStable(t *testing.T) {
 		}
 
 		partition := rapid.IntRange(-1, 5).Draw(r, "partition")
-		chosen := chooseActive("topic", partition, candidates, -1)
+		chosen := chooseActive("topic", partition, candidates)
 		for _, s := range candidates {
 			if s.priority < candidates[chosen].priority {
 				r.Fatalf("%v chosen of %v", candidates[chosen], candidates)
@@ -112,7 +110,7 @@ func TestChooseActiveIsStable(t *testing.T) {
 		}
 
 		order := rapid.Permutation(candidates).Draw(r, "order")
-		if again := chooseActive("topic", partition, order, -1); order[again] != candidates[chosen] {
+		if again := chooseActive("topic", partition, order); order[again] != candidates[chosen] {
 			r.Fatalf("%v, in another order %v", candidates[chosen], order[again])
 		}
 
@@ -122,7 +120,7 @@ func TestChooseActiveIsStable(t *testing.T) {
 		}
 
 		remaining := append(order[:leaver:leaver], order[leaver+1:]...)
-		if again := chooseActive("topic", -1, remaining, -1); remaining[again] != candidates[chosen] {
+		if again := chooseActive("topic", -1, remaining); remaining[again] != candidates[chosen] {
 			r.Fatalf("%v, after another left %v", candidates[chosen], remaining[again])
 		}
 	})
@@ -137,15 +135,15 @@ func TestRingDistanceIsCached(t *testing.T) {
 		candidates = append(candidates, s)
 	}
 
-	if got, want := chooseActive("t", -1, candidates, -1), chooseActive("t", -1, fresh, -1); got != want {
+	if got, want := chooseActive("t", -1, candidates), chooseActive("t", -1, fresh); got != want {
 		t.Errorf("%d is chosen, want %d", got, want)
 	}
 
-	if n := testing.AllocsPerRun(10, func() { chooseActive("t", -1, candidates, -1) }); n > 20 {
+	if n := testing.AllocsPerRun(10, func() { chooseActive("t", -1, candidates) }); n > 20 {
 		t.Errorf("choosing again takes %v allocations", n)
 	}
 
-	if got, want := chooseActive("t", -1, candidates, -1), chooseActive("t", -1, fresh, -1); got != want {
+	if got, want := chooseActive("t", -1, candidates), chooseActive("t", -1, fresh); got != want {
 		t.Errorf("%d is chosen the second time, want %d", got, want)
 	}
 }

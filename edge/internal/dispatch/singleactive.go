@@ -94,16 +94,12 @@ func (d *SingleActive) preferredConsumer() *Consumer {
 	}
 
 	candidates := make([]candidate, len(d.consumers))
-	current := -1
 	for i, c := range d.consumers {
 		candidates[i] = candidate{c.opts.Priority, c.opts.Consumer, c.joinOrder, &c.ring}
-		if c == d.active {
-			current = i
-		}
 	}
 
 	_, partition := d.failover.Topic.Partition()
-	i := chooseActive(d.failover.Topic.String(), partition, candidates, current)
+	i := chooseActive(d.failover.Topic.String(), partition, candidates)
 	if i < 0 {
 		return nil
 	}

@@ -30,6 +30,17 @@ func failoverScenarios() []scenario {
 			c.closeConsumer(1).waitFor(failoverDelay),
 			a.publish(1, "m2"),
 		}},
+		{name: "failover-same-name", steps: []step{
+			a.producer(1, "t", ""),
+			sub(b, "one", "").waitFor(failoverDelay),
+			b.flow(1, 9),
+			a.publish(1, "m0"),
+			sub(c, "one", "").waitFor(failoverDelay),
+			c.flow(1, 9).waitFor(failoverDelay),
+			a.publish(1, "m1"),
+			c.closeConsumer(1).waitFor(failoverDelay),
+			a.publish(1, "m2"),
+		}},
 		{name: "failover-standby", steps: []step{
 			a.producer(1, "t", ""), sub(b, "one", "").waitFor(failoverDelay),
 			sub(c, "two", "priority_level:1").waitFor(failoverDelay), c.flow(1, 9), b.flow(1, 9), a.publish(1, "m0 m1"),
