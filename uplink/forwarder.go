@@ -37,6 +37,7 @@ type forwarder struct {
 	size        batchSize
 	deadLetters deadLetterer
 	reporter    reporter
+	gapWait     gapWait
 
 	urgent        bool      // see flow.Window.SetUrgent
 	overHighShare bool      // the last send of a high route has exceeded link.highShare
@@ -123,6 +124,10 @@ func (f *forwarder) step() (busy bool) {
 	}
 
 	if f.conn.producer != nil {
+		if !f.awaitGapRecords() {
+			return true
+		}
+
 		return f.send()
 	}
 
@@ -201,6 +206,12 @@ func (f *forwarder) send() (busy bool) {
 	}
 
 	f.reporter.setOldest(b.publishTime)
+	if f.gapRecordsDue() {
+		f.source.rewind(notInDoubt)
+		f.requestGapRecords()
+		return true
+	}
+
 	if !f.reserve(grant, b) || !f.beginSend(b) {
 		f.source.rewind(notInDoubt)
 		return true
@@ -242,6 +253,7 @@ func (f *forwarder) beginSend(b *batch) bool {
 	}
 
 	f.unconfirmed = b
+	f.gapWait.done = nil
 	f.waitingSince = time.Time{}
 	f.chargeRateLimits(b.size)
 	f.counters.Update(func(total *api.TopicCounters) { total.SubmittedBytes += int64(b.size) })

@@ -49,6 +49,9 @@ func (u *Uplink) reportGaps() {
 		select {
 		case <-ticker.C:
 		case <-u.gapsDue:
+		case req := <-u.gapRequests:
+			u.serveGapRequest(req)
+			continue
 		case <-u.run.Done():
 			return
 		}
@@ -66,6 +69,16 @@ func (u *Uplink) reportGaps() {
 	}
 }
 
+// serveGapRequest reports the gaps of a forwarder that waits for that.
+func (u *Uplink) serveGapRequest(req gapRequest) {
+	defer close(req.done)
+
+	if req.forwarder.ctx.Err() == nil && time.Since(req.began) < maxGapWait {
+		gr := gapReporter{u: u, refused: map[edge.TopicName]bool{}, connected: true}
+		gr.reportForwarder(req.forwarder)
+	}
+}
+
 // FlushGaps sends the pending gap records without waiting for Options.GapInterval. It does not block, and overrides
 // no pause, backoff or limit.
 func (u *Uplink) FlushGaps() { async.Signal(u.gapsDue) }
@@ -75,6 +88,20 @@ type gapReporter struct {
 	u        *Uplink
 	refused  map[edge.TopicName]bool // gap topics that the cloud refused
 	linkDown bool                    // the cloud is unreachable
+	// connected is set if a forwarder waits with an open producer. The circuit breaker may admit nobody else until that
+	// forwarder has a receipt.
+	connected bool
+}
+
+// mayConnect reports whether a producer for a gap record may be opened now.
+func (gr *gapReporter) mayConnect(now time.Time) bool {
+	if gr.connected {
+		return true
+	}
+
+	ok, _, _ := gr.u.pool.Breaker.Allow(now)
+
+	return ok
 }
 
 // reportForwarder reports the gaps of one forwarder's cursor.
@@ -213,7 +240,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 	u := gr.u
 	to := gapTopicFor(target)
 	began := time.Now()
-	if ok, _, _ := u.pool.Breaker.Allow(began); !ok {
+	if !gr.mayConnect(began) {
 		gr.linkDown = true
 		return false
 	}
@@ -254,6 +281,14 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 	}
 
 	return err == nil
+}
+
+// hasGapError reports whether the cloud has refused the latest gap record.
+func (u *Uplink) hasGapError() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	return u.gapError != ""
 }
 
 // setGapError records why gap records cannot be sent, or "" after a success. It logs a new reason.

@@ -283,10 +283,14 @@ func TestSendInDoubtThatIsDroppedAfterARestartIsUnsure(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_TopicNotFound, strings.HasSuffix(topic, gapTopic)
+		}
+	})
 	fx.batch("in-a", 9, 10)
-	fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 && s.Backlog == 0 })
-	fx.restartWithoutReceipts(reporting, nil)
+	fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 && s.Backlog == 0 && s.Gaps > 0 })
+	fx.restartWithoutReceipts(reporting, func() { fx.cloud.refuse = nil })
 
 	records := fx.awaitAccounted("out-a", 10)
 	if g := records[0]; g.From != 3 || g.To != 8 || g.Unsure != 3 {
@@ -343,5 +347,40 @@ func TestMessagesOfAnOutageAreNotUnsureAfterAPowerCut(t *testing.T) {
 	fx.setOutage(false)
 	if records := fx.awaitAccounted("out-a", 9); records[0].Unsure != 0 {
 		t.Errorf("got %+v, want no unsure messages", records)
+	}
+}
+
+// A backup from before the drop skips whatever a later label covers, and has no gap to report.
+func TestGapRecordPrecedesTheFollowingMessages(t *testing.T) {
+	t.Parallel()
+	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	fx.brokerOptions = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	o.GapInterval = time.Hour
+	fx.start(o)
+	t.Cleanup(fx.stop)
+
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: 20_000, Policy: catalog.QuotaEvict}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	fx.publish("in-a", 0, 1500)
+	fx.status("in-a", func(s TopicStatus) bool { return s.Gaps > 0 })
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+
+	var records []gapRecord
+	fx.cloud.until(t, "the first message", func() bool {
+		records = fx.gapRecords()
+		held := fx.cloud.topics["persistent://public/default/out-a"]
+
+		return held != nil && len(held.frames) > 0
+	})
+	if len(records) == 0 || records[0].From != 0 {
+		t.Errorf("the cloud has the gap records %+v, want one from index 0", records)
 	}
 }

@@ -43,12 +43,13 @@ type Uplink struct {
 
 	inheritedLosses int64 // set by Start
 
-	stop       context.CancelFunc // stop cancels run
-	abortSends context.CancelFunc // abortSends cancels abort
-	attaches   chan struct{}      // a semaphore; see concurrentAttaches
-	rescan     chan struct{}      // capacity one; see requestRescan
-	gapsDue    chan struct{}      // capacity one; see FlushGaps
-	exclusive  chan struct{}      // a semaphore of one; see runExclusive
+	stop        context.CancelFunc // stop cancels run
+	abortSends  context.CancelFunc // abortSends cancels abort
+	attaches    chan struct{}      // a semaphore; see concurrentAttaches
+	rescan      chan struct{}      // capacity one; see requestRescan
+	gapsDue     chan struct{}      // capacity one; see FlushGaps
+	gapRequests chan gapRequest    // capacity maxGapRequests
+	exclusive   chan struct{}      // a semaphore of one; see runExclusive
 
 	mu              sync.Mutex
 	forwardersByKey map[topicCursorKey]*forwarder
@@ -88,6 +89,7 @@ func New(o Options) (*Uplink, error) {
 	u := &Uplink{
 		attaches:        make(chan struct{}, concurrentAttaches),
 		rescan:          make(chan struct{}, 1),
+		gapRequests:     make(chan gapRequest, maxGapRequests),
 		gapsDue:         make(chan struct{}, 1),
 		exclusive:       make(chan struct{}, 1),
 		forwardersByKey: map[topicCursorKey]*forwarder{},
