@@ -250,6 +250,8 @@ func (f *forwarder) beginSend(b *batch) bool {
 			f.failLocally("failed to save the cursor: " + err.Error())
 			return false
 		}
+
+		f.progress.Unsynced = false
 	}
 
 	f.unconfirmed = b

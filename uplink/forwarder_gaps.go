@@ -29,12 +29,14 @@ func (f *forwarder) gapRecordsDue() bool {
 	return !requested && f.source.consumer.HasGaps() && !f.up.hasGapError()
 }
 
-// requestGapRecords starts the report of the gaps. It syncs them first, so that a crash cannot bring back messages that
-// a record lists.
+// requestGapRecords starts the report of the gaps. It first syncs those that the read has passed, so that a crash
+// cannot bring their messages back.
 func (f *forwarder) requestGapRecords() {
-	if err := f.source.sync(); err != nil {
-		f.failLocally("failed to save the cursor: " + err.Error())
-		return
+	if f.progress.Unsynced {
+		if err := f.source.sync(); err != nil {
+			f.failLocally("failed to save the cursor: " + err.Error())
+			return
+		}
 	}
 
 	f.gapWait = gapWait{began: time.Now(), done: make(chan struct{})}

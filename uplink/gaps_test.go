@@ -384,3 +384,32 @@ func TestGapRecordPrecedesTheFollowingMessages(t *testing.T) {
 		t.Errorf("the cloud has the gap records %+v, want one from index 0", records)
 	}
 }
+
+// In an outage, the cursor records that nothing was sent. That must end before the next send, also if the cursor has
+// just been synced for a gap record.
+func TestPowerCutInTheFirstSendAfterAGapRepeatsNothing(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, patient)
+	fx.setOutage(true)
+	fx.publish("in-a", 0, 3)
+	fx.status("in-a", inState(api.BackingOff))
+
+	o := fx.up.opts
+	o.GapInterval = time.Hour
+	fx.restartWithoutReceipts(o, nil)
+	fx.status("in-a", inState(api.BackingOff))
+	if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.batch("in-a", 3, 6)
+	fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(3) })
+	fx.setOutage(false)
+	fx.expectRange("out-a", 3, 6)
+
+	fx.store.Fail(errors.New("power cut"))
+	fx.restartWithoutReceipts(o, nil)
+	fx.batch("in-a", 6, 7)
+	fx.awaitDrained("in-a")
+	fx.expectRange("out-a", 3, 7)
+}

@@ -178,14 +178,13 @@ func (s *source) save(synced func(error)) {
 	s.consumer.SaveAttachment(s.progress.Encode(), s.progress.Next, upTo, synced)
 }
 
-// sync makes the state durable before a send.
+// sync makes the state durable.
 func (s *source) sync() error {
 	result := make(chan error, 1)
 	s.save(func(err error) { result <- err })
 
 	select {
 	case err := <-result:
-		s.progress.Unsynced = err != nil
 		return err
 	case <-s.ctx.Done():
 		return s.ctx.Err()

@@ -11,7 +11,8 @@ import (
 type Tracker struct {
 	State
 
-	// Unsynced means that the state must be durable before the next send. The caller clears it after the sync.
+	// Unsynced means that the state must be durable before the next send. The caller clears it after the sync that
+	// follows Sending. An earlier sync does not count, because the saved state can still be Exact.
 	Unsynced bool
 
 	resumed     bool // the name of resumedRun was resumed, and no send has been in doubt since
