@@ -128,14 +128,20 @@ func (rec *recording) count(kind disktest.Kind) (n int) {
 }
 
 // cutPoints returns n sorted event indexes. A quarter each fall shortly after a main file is
-// created or rotated, shortly after any rename, right after an unsynced meta page write, and
-// anywhere.
+// created or rotated, shortly after any rename, right before the sync of a meta page, and anywhere.
+//
+// A cut right after the write of a meta page would precede the commit's confirmations. It could
+// therefore not detect that the store confirms a commit before that page is synced.
 func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 	var mains, names, metas []int
+	hasUnsyncedMeta := map[string]bool{} // by file name
 	for i, ev := range rec.events {
 		switch {
 		case isMetaWrite(ev):
-			metas = append(metas, i+1)
+			hasUnsyncedMeta[ev.Name] = true
+		case ev.Kind == disktest.Sync && hasUnsyncedMeta[ev.Name]:
+			hasUnsyncedMeta[ev.Name] = false
+			metas = append(metas, i)
 		case ev.Kind == disktest.Rename && strings.HasSuffix(ev.To, format.FileSuffix):
 			mains = append(mains, i)
 		}
