@@ -80,6 +80,8 @@ func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {
 			t.Parallel()
 			h := openFull(t, append(rules, mqttRule("relay", "local/a", "in", "relay/{key}", `"on"`))...)
 			h.m.Start(h.broker)
+			h.subscribed("in") // a full store leaves less room to a topic whose subscription has no consumer yet
+
 			publish := func(key string, size int) error {
 				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key},
 					[]byte(strings.Repeat("x", size)), nil)

@@ -320,6 +320,17 @@ func (h *harness) logged(text string) {
 	h.eventually("the log line "+text, func() bool { return strings.Contains(h.log.String(), text) })
 }
 
+// subscribed waits until each rule has a consumer on source.
+func (h *harness) subscribed(source string) {
+	h.Helper()
+
+	for _, r := range *h.m.current.Load() {
+		h.eventually("the consumer of rule "+r.Name, func() bool {
+			return len(h.topic(source).SubscriptionStats(r.subscription()).Consumers) > 0
+		})
+	}
+}
+
 func (h *harness) unsubscribed(source, rule string) {
 	h.Helper()
 	h.eventually("the subscription to be deleted", func() bool {
