@@ -33,6 +33,8 @@ type passwordCache struct {
 	hashes   []string                     // the values of users, sorted
 	key      []byte                       // HMAC key; regenerated when the file changes
 	accepted map[string][sha256.Size]byte // user -> HMAC
+
+	fingerprints map[string][sha256.Size]byte // user -> SHA-256 of its hash
 }
 
 // maxPassword is htpasswd's limit in bytes. It bounds the work of MD5-crypt, which hashes the
@@ -140,14 +142,14 @@ func (c *passwordCache) find(
 	return hash, exists, digest, accepted
 }
 
-// hashesByUser returns the hash of each user. The map is immutable.
-func (c *passwordCache) hashesByUser(data []byte) map[string]string {
+// fingerprintsByUser returns the SHA-256 of each user's hash. The map is immutable.
+func (c *passwordCache) fingerprintsByUser(data []byte) map[string][sha256.Size]byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	c.loadLocked(data)
 
-	return c.users
+	return c.fingerprints
 }
 
 // loadLocked parses the file if it has changed.
@@ -158,6 +160,11 @@ func (c *passwordCache) loadLocked(data []byte) {
 
 	c.source = data
 	c.users = parseHtpasswd(data)
+	c.fingerprints = make(map[string][sha256.Size]byte, len(c.users))
+	for user, hash := range c.users {
+		c.fingerprints[user] = sha256.Sum256([]byte(hash))
+	}
+
 	c.accepted = map[string][sha256.Size]byte{}
 	c.hashes = slices.Sorted(maps.Values(c.users))
 	c.key = make([]byte, sha256.Size)

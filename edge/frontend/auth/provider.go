@@ -162,8 +162,8 @@ func (p *Provider) fingerprints(method string) func(user string) [sha256.Size]by
 	case "basic":
 		if p.cfg.Htpasswd != nil {
 			data, _ := p.cfg.Htpasswd()
-			hashes := p.passwords.hashesByUser(data)
-			return func(user string) [sha256.Size]byte { return sha256.Sum256([]byte(hashes[user])) }
+			byUser := p.passwords.fingerprintsByUser(data)
+			return func(user string) [sha256.Size]byte { return byUser[user] }
 		}
 	default:
 		if p.cfg.AnonymousLoopbackOnly { // a will that was stored without it may be a remote client's
