@@ -7,6 +7,7 @@ package entrycache
 
 import (
 	"sync"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -22,7 +23,8 @@ type Cache[K comparable] struct {
 	topics map[K]*topicCache
 	fifo   []cachedEntry[K] // fifo[head:] is in arrival order
 	head   int
-	stale  int // entries that were already cached at the last EvictStale
+	stale  int       // entries that were already cached at agedAt
+	agedAt time.Time // when the stale entries were last evicted
 }
 
 // topicCache holds a topic's newest entries, which are consecutive and in one ledger.
@@ -38,6 +40,13 @@ type cachedEntry[K comparable] struct {
 // entryOverhead estimates the memory of a cached entry without its data.
 const entryOverhead = 768
 
+// A subscription that is caught up reads an entry within milliseconds. A cache of more than quietEntries therefore
+// evicts its stale entries every busyAge, so that its size follows the rate and not the memory limit.
+const (
+	quietEntries = 256
+	busyAge      = 250 * time.Millisecond
+)
+
 // New returns an empty cache that takes its memory from memory.PoolCache.
 func New[K comparable](limiter *memory.Limiter) *Cache[K] {
 	return &Cache[K]{limiter: limiter, maxEntryBytes: limiter.Budget().CachedEntry, topics: map[K]*topicCache{}}
@@ -52,6 +61,10 @@ func (c *Cache[K]) Put(topic K, e *edge.Entry) {
 	if size > c.maxEntryBytes {
 		c.removeTopicLocked(topic)
 		return
+	}
+
+	if len(c.fifo)-c.head > quietEntries && time.Since(c.agedAt) >= busyAge {
+		c.evictStaleLocked()
 	}
 
 	lease, ok := c.limiter.TryAcquire(memory.PoolCache, size)
@@ -112,11 +125,16 @@ func (c *Cache[K]) EvictStale() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	c.evictStaleLocked()
+}
+
+func (c *Cache[K]) evictStaleLocked() {
 	for c.stale > 0 {
 		c.evictOldest()
 	}
 
 	c.stale = len(c.fifo) - c.head
+	c.agedAt = time.Now()
 }
 
 // Clear evicts all entries.
