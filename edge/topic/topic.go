@@ -135,7 +135,7 @@ func (t *Topic) IncarnationID() string { return t.log.IncarnationID() }
 func (t *Topic) Ledgers() edge.LedgerList { return t.log.Ledgers() }
 
 // onAppended runs on the store's goroutine when an entry is durable. It reports whether the topic
-// retains e.Data. The caller must call wakeReaders afterwards.
+// retains e.Data. The caller must call wakeReaders afterwards, at least if e ends its commit.
 func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	if !t.name.IsPersistent() {
 		own := *e // copy, so that e does not escape to the heap for persistent topics
@@ -158,6 +158,14 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	t.tail.setVisible(e.Position)
 
 	return kept
+}
+
+// endsCommit reports whether e, whose callback is running, is the topic's last entry in its commit. Readers are woken
+// only then, so that they get the commit in one read.
+func (t *Topic) endsCommit(e *edge.Entry) bool {
+	open := t.log.Ledgers().Open
+	next := e.Index + uint64(max(e.Meta.Messages, 1)) // as the store counts
+	return next >= uint64(open.MessagesBefore+open.Messages)
 }
 
 // wakeReaders wakes the subscriptions that can deliver a new entry, and the watchers of the index.
