@@ -539,6 +539,12 @@ type pulseOp struct{ baseOp }
 // queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
 func (s *Store) Pulse(done func(error)) { s.queue.put(&pulseOp{baseOp{done: done}}) }
 
+// Commit implements edge.Store.
+func (s *Store) Commit(done func(error)) {
+	s.queue.expireDirty()
+	s.Pulse(done)
+}
+
 func (op *pulseOp) prepare(cb *commitBatch) error {
 	if cb.store.committer.fatal {
 		return cb.store.committer.failure()

@@ -26,6 +26,9 @@ type Store interface {
 	// kept. Until it is set, all are kept. Log.Trim deletes them regardless. keeps runs on the
 	// store's goroutine and must not block. It does not apply to hidden logs.
 	Retain(keeps func(TopicName) bool)
+	// Commit ends the wait of the lazy appends and the deferred cursor saves that are queued now. It calls done, as
+	// described for Log, after the callbacks of those appends. If nothing is queued, it writes nothing.
+	Commit(done func(error))
 	// MakeRoom commits the earlier trims and cursor saves, and reuses the space that they free without delay.
 	// When it calls done, as described for Log, StoreStats.NeedsDrop takes them into account.
 	MakeRoom(done func(error))
@@ -140,8 +143,8 @@ type CursorStore interface {
 	// Cursors returns the durable state of every cursor, by subscription name.
 	Cursors() (map[string]CursorState, error)
 	// SaveCursor marks a cursor dirty. The store calls state once, when it writes the cursor.
-	// If done is nil, the write is deferred to the topic's next commit or to the end of the
-	// save interval, whichever comes first.
+	// If done is nil, the write is deferred to the topic's next commit, to Store.Commit or to a
+	// deadline of the store, whichever comes first.
 	SaveCursor(name string, state func() CursorState, done func(error))
 	// DeleteCursor removes a cursor. An unknown name is not an error.
 	DeleteCursor(name string, done func(error))

@@ -214,6 +214,9 @@ func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 // StoreFull reports whether the store holds up the producers of topics with a backlog. It does not block.
 func (b *Broker) StoreFull() bool { return b.quota.budget().Full() }
 
+// Commit is [edge.Store.Commit]. It does not block.
+func (b *Broker) Commit(done func(error)) { b.store.Commit(done) }
+
 // Refuses reports whether a full store or a backlog quota holds or refuses the messages with a key that clients publish
 // to a topic. It does not block.
 func (b *Broker) Refuses(name edge.TopicName, key string) bool { return b.env.Refuses(name, key) }

@@ -187,7 +187,12 @@ func (q *storeQuota) measure() *space.Budget {
 func (q *storeQuota) enforce() *space.Budget {
 	q.deadLetters.makeRoom()
 	budget := q.measure()
-	q.signalFilling(budget)
+
+	// Space is freed only by cursors that are saved, and those can wait for lingering copies.
+	if q.signalFilling(budget) || budget.NeedsReserve(budget.MaxMessage) {
+		q.broker.store.Commit(func(error) {})
+	}
+
 	hold := budget.OutOfSpace()
 	switch {
 	case !budget.DropsOldest:
@@ -209,11 +214,12 @@ func (q *storeQuota) enforce() *space.Budget {
 	return budget
 }
 
-// signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had.
-func (q *storeQuota) signalFilling(budget *space.Budget) {
+// signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had, and reports
+// whether it has.
+func (q *storeQuota) signalFilling(budget *space.Budget) bool {
 	q.lowest = min(q.lowest, budget.BacklogBytes)
 	if !budget.FillingSince(q.lowest) {
-		return
+		return false
 	}
 
 	q.lowest = budget.BacklogBytes
@@ -223,6 +229,8 @@ func (q *storeQuota) signalFilling(budget *space.Budget) {
 
 	close(q.filling)
 	q.filling = make(chan struct{})
+
+	return true
 }
 
 // StoreFilling returns a channel that is closed when the backlog has next taken half of the room that was left, or at
@@ -309,7 +317,7 @@ func (q *storeQuota) dropIfStuck(budget *space.Budget) {
 }
 
 // backlogs returns the store's summaries and their total backlog in bytes. It excludes entries that
-// are acknowledged or dropped but whose cursor is not saved yet, which can take a second.
+// are acknowledged or dropped but whose cursor is not saved yet.
 func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 	summaries = q.broker.store.Summaries()
 	for i := range summaries {

@@ -211,6 +211,7 @@ func testLazyAppend(t *testing.T, f *fixture) {
 	}{
 		{"an append", func() { f.fill(l, 0, 1) }},
 		{"an append to another log", func() { f.fill(other, 0, 1) }},
+		{"a commit", func() { f.do(f.store.Commit) }},
 		{"a barrier", func() { f.do(l.Barrier) }},
 		{"a value", func() { f.do(func(done func(error)) { f.store.PutValue("key", []byte("x"), done) }) }},
 		{"an earlier deadline", func() { f.appendAll(l, lazy(time.Millisecond, 1)) }},
@@ -239,7 +240,7 @@ func testLazyAppend(t *testing.T, f *fixture) {
 		}
 	}
 
-	if got := f.readAll(f.open("lazy")); len(got) != 10 {
-		t.Fatalf("read %d entries, want 10", len(got))
+	if got := f.readAll(f.open("lazy")); len(got) != 11 {
+		t.Fatalf("read %d entries, want 11", len(got))
 	}
 }

@@ -343,6 +343,14 @@ func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 // Retain implements edge.Store. It does nothing, because only Trim removes entries from a MemStore.
 func (s *MemStore) Retain(func(edge.TopicName) bool) {}
 
+// Commit implements edge.Store.
+func (s *MemStore) Commit(done func(error)) {
+	s.submit(func() func() {
+		s.barriers++
+		return completion(done, nil)
+	}, done)
+}
+
 // MakeRoom implements edge.Store. It does nothing, because a MemStore never needs a drop.
 func (s *MemStore) MakeRoom(done func(error)) { done(nil) }
 

@@ -360,6 +360,8 @@ func (nullStore) Cursors(edge.TopicName) (map[string]edge.CursorState, error) { 
 
 func (nullStore) Retain(func(edge.TopicName) bool) {}
 
+func (nullStore) Commit(done func(error)) { done(nil) }
+
 func (nullStore) MakeRoom(done func(error)) { done(nil) }
 
 func (nullStore) PutValue(_ string, _ []byte, done func(error)) {
