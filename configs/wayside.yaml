@@ -34,7 +34,9 @@ storage:
   when_full: hold
   # Minimum average time between syncs, at most 10s. A longer time reduces flash wear. On a busy site, a client waits up
   # to this long for its acknowledgement, which is still sent only after the sync. Quiet sites and bursts of up to 1,000
-  # syncs are not delayed. Nor is a client that waits for acknowledgements and has more to send.
+  # syncs are not delayed. Nor is a client that waits for acknowledgements and has more to send. With any value above
+  # 0s, MQTT subscribers get a QoS 1 message before its sync, and its PUBACK can wait 250ms to share one. See
+  # docs/concepts/delivery-guarantees.md.
   commit_delay: 0s
   # Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The journal keeps
   # two spare segments. 0: a quarter of the journal, at most 16MiB.
@@ -217,9 +219,9 @@ mqtt:
   #               one of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always
   #               stored. Default: true
   mappings: []
-  # QoS 0 messages cause at most one sync in this time, so a crash can lose the QoS 0 messages of the last interval. If
-  # a rule without a window selects a message, that message waits only 10ms. storage.commit_delay still applies. 0s:
-  # sync at once.
+  # QoS 0 messages cause at most one sync in this time, so a crash can lose the QoS 0 messages of the last interval. A
+  # message waits only 10ms if a high route selects it, or a rule that has no window or a grace below 2s.
+  # storage.commit_delay still applies. 0s: sync at once. On an SD card, init writes 1s.
   qos0_sync_interval: 250ms
   # Maximum number of persistent MQTT sessions.
   sessions: 5000

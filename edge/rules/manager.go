@@ -289,11 +289,15 @@ func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []str
 	return subscriptions
 }
 
-// ReactsTo reports whether a rule without a window selects the messages of source with the given key.
-// It does not block.
+// shortGrace is the grace below which a message that lingers for a second may come too late for its window.
+const shortGrace = 2 * time.Second
+
+// ReactsTo reports whether a rule selects the messages of source with the given key, and has no window or one with a
+// short grace. It does not block.
 func (m *Manager) ReactsTo(source edge.TopicName, key string) bool {
 	return slices.ContainsFunc(*m.current.Load(), func(r *rule) bool {
-		return r.Window == nil && Selects(&r.Rule, key) && r.matches(source)
+		isUrgent := r.Window == nil || r.Window.Grace < shortGrace
+		return isUrgent && Selects(&r.Rule, key) && r.matches(source)
 	})
 }
 

@@ -439,11 +439,11 @@ func TestSubscriptionAppliesToConcurrentPublish(t *testing.T) {
 	b, s := startScene(t, V311)
 	pub := s.client()
 	sub := s.client()
-	m := withID(s.message("a", "x", 1), 1)
+	m := withID(s.message("a", "x", syncedQoS()), 1)
 	b.memory.Hold()
 	pub.Send(m)
 	pub.Ping()
-	sub.Subscribe(m.Topic, 1)
+	sub.Subscribe(m.Topic, 2)
 	b.memory.Release()
 	s.receiveOnly(sub, m)
 }

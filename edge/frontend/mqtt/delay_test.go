@@ -25,6 +25,15 @@ func admit(c *Client, m Packet) {
 	c.Ping()
 }
 
+// syncedQoS returns the lowest QoS at which subscribers get a message only after its sync.
+func syncedQoS() byte {
+	if commitDelay > 0 {
+		return 2
+	}
+
+	return 1
+}
+
 // asyncProducer returns a function that publishes as a rule does, without waiting for the sync.
 func (b *testBroker) asyncProducer() func(Packet) {
 	log, err := b.broker.Open(b.t.Context(), b.settings.mqtt.Topic, true)
@@ -43,9 +52,9 @@ func (b *testBroker) asyncProducer() func(Packet) {
 
 func TestQoS0OvertakesOnlyOtherClientsAndTopics(t *testing.T) {
 	b, s := startScene(t, V311)
-	lamp := s.subscriber("#", 1)
+	lamp := s.subscriber("#", 2)
 	clients := []*Client{s.client(), s.client(), s.client(), s.client()}
-	on := s.message("lamp", "on", 1)
+	on := s.message("lamp", "on", syncedQoS())
 	off := s.message("lamp", "off", 0)
 	sameClient := s.message("fan", "on", 0)
 	sameTopic := s.message("fan", "off", 0)
@@ -90,10 +99,10 @@ func TestQoS0StaysBehindAnotherProducersMessageOnItsTopic(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b, s := startScene(t, V311, func(s *settings) { s.mqtt.Unstored = unstored })
 			s.prefix = "home" // these names share no bucket
-			lamp := s.subscriber("#", 1)
+			lamp := s.subscriber("#", 2)
 			produce := b.asyncProducer()
 			produceLater := b.asyncProducer()
-			reading := s.message("reading", "1", 1)
+			reading := s.message("reading", "1", syncedQoS())
 			on := s.message("lamp", "on", 1)
 			off := s.message("lamp", "off", 0)
 			unrelated := s.message("bell", "ring", 0)
@@ -297,7 +306,7 @@ func TestFirstBurstUnderManyFiltersIsAdmittedInParts(t *testing.T) {
 	flooder := s.client()
 	flood := slices.Repeat([]Packet{s.message("a"+strings.Repeat("/a", depth-1), "", 0)}, burst)
 	b.memory.Hold()
-	admit(flooder, s.message("other", "", 1))
+	admit(flooder, s.message("other", "", syncedQoS()))
 	flooder.Send(flood...)
 	b.eventually("the burst", func() bool { return b.server.Stats().Received[0] > 0 })
 

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -26,12 +28,31 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel
-// overrides that.
+// commitDelay is the storage.commit_delay of the brokers that the tests start, unless a test sets its own.
+var commitDelay time.Duration
+
+// TestMain runs all tests twice: without a commit delay, and with one. It runs more tests at once than there are CPUs,
+// because most of their time is spent waiting. -parallel overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
 	edgetest.PreferMemoryForTempFiles()
-	m.Run()
+
+	code := m.Run()
+	isFuzzing := flag.Lookup("test.fuzz").Value.String() != ""
+	if code != 0 || isFuzzing {
+		os.Exit(code)
+	}
+
+	commitDelay = 100 * time.Millisecond
+	fmt.Println("with a commit delay of", commitDelay)
+	os.Exit(m.Run())
+}
+
+// defaultOptions returns the default options for the current commitDelay.
+func defaultOptions() mqtt.Options {
+	o := mqtt.DefaultOptions()
+	o.SavesSyncs = commitDelay > 0
+	return o
 }
 
 var errDisk = errors.New("input/output error")
@@ -49,6 +70,7 @@ func onDisk(quota int64) func(*settings) {
 	return func(s *settings) {
 		o := boltstore.DefaultOptions()
 		o.Quota = quota
+		o.CommitDelay = commitDelay
 		s.disk = &o
 	}
 }
@@ -69,7 +91,7 @@ type testBroker struct {
 
 func startBroker(t *testing.T, configure ...func(*settings)) *testBroker {
 	t.Helper()
-	b := &testBroker{t: t, settings: settings{mqtt: mqtt.DefaultOptions(), broker: broker.DefaultOptions()}}
+	b := &testBroker{t: t, settings: settings{mqtt: defaultOptions(), broker: broker.DefaultOptions()}}
 	s := &b.settings
 	s.mqtt.Logger = slog.New(slog.NewTextHandler(&b.log, nil))
 	s.mqtt.MaxMessageSize = 1 << 20

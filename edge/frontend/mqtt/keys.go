@@ -41,8 +41,8 @@ func (c *Component) Keys() []setting.Key {
 			mqtt setting. Settings of a mapping:`},
 		{Path: "mqtt.qos0_sync_interval", Value: setting.Duration(&o.QoS0SyncInterval, 0, time.Minute),
 			Help: `QoS 0 messages cause at most one sync in this time, so a crash can lose the QoS 0 messages of the
-			last interval. If a rule without a window selects a message, that message waits only 10ms.
-			storage.commit_delay still applies. 0s: sync at once.`},
+			last interval. A message waits only 10ms if a high route selects it, or a rule that has no window or a
+			grace below 2s. storage.commit_delay still applies. 0s: sync at once. On an SD card, init writes 1s.`},
 		{Path: "mqtt.sessions", Value: setting.Int(&o.Sessions, 1, 1_000_000),
 			Help: `Maximum number of persistent MQTT sessions.`},
 		{Path: "mqtt.session_expiry", Value: setting.Duration(&o.SessionExpiry, time.Second, setting.MaxAge),

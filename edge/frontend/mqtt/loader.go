@@ -101,12 +101,18 @@ func (q *queue) needsLoad() bool {
 	return q.active && len(q.ready) == 0 && hasReadable
 }
 
-// scheduleLocked has the loader refill the queue if necessary.
+// scheduleLocked has the queue refilled if necessary: by the loader, or by the sync of its copies. q may be nil.
 func (q *queue) scheduleLocked() {
-	if q != nil && !q.scheduled && q.needsLoad() {
+	if q == nil {
+		return
+	}
+
+	if !q.scheduled && q.needsLoad() {
 		q.scheduled = true
 		q.srv.loader.addLocked(q)
 	}
+
+	q.expediteLocked()
 }
 
 // loadItem is a message to read: for a slot in replay, or else a new one that some links have.
@@ -168,6 +174,7 @@ func (q *queue) refillLocked() bool {
 	}
 
 	if !q.closed {
+		q.catchUpLocked()
 		q.wakeConsumersLocked()
 	}
 
@@ -190,8 +197,12 @@ func (q *queue) replayItems(limit int) (items []loadItem) {
 }
 
 // newItems returns up to limit durable messages from next on, in order.
-func (q *queue) newItems(limit int) (items []loadItem) {
-	end := q.srv.queues.copies.durableSeq
+func (q *queue) newItems(limit int) []loadItem {
+	return q.itemsBelow(q.srv.queues.copies.durableSeq, limit)
+}
+
+// itemsBelow returns up to limit messages from next to below the sequence number end, in order.
+func (q *queue) itemsBelow(end int64, limit int) (items []loadItem) {
 	// Each message becomes one item with all its links. Those beyond limit make room for earlier ones.
 	merge := func() {
 		slices.SortFunc(items, func(a, b loadItem) int { return cmp.Compare(a.Seq, b.Seq) })

@@ -94,7 +94,7 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed bool) {
 	store := &crashStore{Store: m.disk, onCrash: m.cut, eager: m.eager}
 	store.left.Store(math.MaxInt64)
-	o := mqtt.DefaultOptions()
+	o := defaultOptions()
 	core := broker.DefaultOptions()
 	o.QueueQuota = 1 << 20
 	core.SystemSubscription = o.SystemSubscription

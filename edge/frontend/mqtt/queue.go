@@ -171,6 +171,7 @@ func (q *queue) offerLocked(c *queuedCopy, links []*link) {
 	}
 
 	q.openLocked(c.audience, c.seq, c.msg, deliveriesOf(links, c.msg))
+	q.catchUpLocked()
 	q.wakeConsumersLocked()
 }
 

@@ -334,6 +334,7 @@ func (qs *queueSet) reclaimLocked(isStuck bool) {
 	wasBehind := qs.compactor.isBehind
 	survey := qs.compactor.surveyLocked()
 	if qs.compactor.isBehind != wasBehind { // see maxPendingBytes
+		qs.submitLocked()
 		qs.wakeRouters()
 	}
 

@@ -74,6 +74,7 @@ type Server struct {
 	buffers       bufferBudget
 
 	acl                    *acl.List
+	traffic                traffic
 	accessEpoch            uint64
 	inflight               int64           // messages in flight on all connections
 	routedBytes            int64           // bytes routed since the last checkpoint
@@ -150,6 +151,7 @@ func (s *Server) newLog(name edge.TopicName) *messageLog {
 	l := &messageLog{srv: s, name: name, key: name.String(), number: len(s.logs), disconnected: make(chan struct{}, 1)}
 	l.heldNames = map[string]error{}
 	l.router.log = l
+	l.router.ahead.producer = aheadPrefix + l.key
 	l.router.wake = make(chan struct{}, 1)
 	l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
 

@@ -110,9 +110,8 @@ func (s *Server) locked(fn func(error)) func(error) {
 // flushState makes the state table durable, and then calls done with Server.mu held.
 func (c *conn) flushState(done func(error)) { c.srv.state.FlushFor(&c.client, c.srv.locked(done)) }
 
-// commitLazyAppends makes the store commit the QoS 0 messages that wait for QoS0SyncInterval. A flush with
-// a callback causes a commit even if the table has no changes.
-func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
+// commitLazyAppends makes the store commit the publishes and the copies that linger.
+func (s *Server) commitLazyAppends() { s.store.Commit(func(error) {}) }
 
 func (sess *session) saveLocked() {
 	r := sessionRecord{
