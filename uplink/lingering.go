@@ -7,7 +7,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
-	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -55,12 +54,13 @@ func (f *forwarder) onlyLingers() bool {
 	return !status.State.Failing() && status.BacklogBytes <= int64(max(compressAbove, f.link.opts.MaxBatchBytes))
 }
 
-// awaitsCopies reports whether stored messages may be on their way into the queue of f. It may block on the store.
+// awaitsCopies reports whether stored messages may be on their way into the queue of f, and ends the linger time of
+// their copies. It may block on the store.
 func (f *forwarder) awaitsCopies(ctx context.Context) bool {
 	c := f.up.copiers.find(f.name)
 	source := f.link.broker.Loaded(f.sourceName())
 
-	return c != nil && source != nil && !copier.Reached(ctx, &c.Plan, source, edge.Latest)
+	return c != nil && source != nil && !c.Expedite(ctx, source, edge.Latest)
 }
 
 // leavingForwarders returns the forwarders that send their lingering messages when t replaces the current routes. No

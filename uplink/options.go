@@ -118,6 +118,10 @@ type Options struct {
 	MaxProducers int
 	ProducerTurn time.Duration
 
+	// SavesSyncs is for a store with a commit delay. The copies of mqtt routes then use a part of the route's linger time
+	// to wait for a sync that they can share.
+	SavesSyncs bool
+
 	// Store persists pauses and the last settings. New, Suspend and Effects require it.
 	Store edge.KV
 	// Restored is set at the first start of a store that was restored from a backup or copied.

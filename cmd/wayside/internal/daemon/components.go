@@ -147,5 +147,5 @@ func (s *server) reactsTo(topic edge.TopicName, key string) bool {
 		}
 	}
 
-	return false
+	return s.uplink.ReactsTo(topic, key)
 }

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
+	"wayside/edge/async"
 	"wayside/edge/component"
 	"wayside/edge/frontend/pulsar"
 )
@@ -57,6 +58,9 @@ func (s *server) backUp(ctx context.Context, add func(name string, size int64, c
 	if s.uplink != nil {
 		s.uplink.FillQueues(ctx)
 	}
+
+	// The backup would otherwise lack the lingering messages and the latest acknowledgements.
+	_ = async.Wait(ctx, s.store.Commit) // Backup reports a failure
 
 	return s.store.Backup(ctx, add)
 }
