@@ -109,14 +109,20 @@ func (o *options) expectedExample() string {
 	return "from: readings"
 }
 
-// wearKeys returns the storage keys that a medium needs.
+// wearKeys returns the settings that a medium needs: the last ones of the storage section, and a section for MQTT.
 func wearKeys(medium host.Medium) string {
 	if medium != host.SDCard {
 		return ""
 	}
 
-	return "  # The average time between syncs, which wear out an SD card. On a busy site, a client waits up to that long.\n" +
-		"  commit_delay: 100ms\n"
+	return `  # The least average time between syncs, which wear out an SD card. On a busy site, it also lets the
+  # acknowledgement of an MQTT message wait up to 250ms. Local MQTT subscribers do not wait.
+  commit_delay: 100ms
+
+mqtt:
+  # QoS 0 messages share one sync in this time, so a power cut can lose those of the last second.
+  qos0_sync_interval: 1s
+`
 }
 
 // inspectDataDir is like host.InspectDataDir, but allows for o.dir not existing yet.

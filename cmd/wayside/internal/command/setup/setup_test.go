@@ -119,3 +119,17 @@ func TestOnlyAnSDCardGetsACommitDelay(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAnSDCardGetsALongerQoS0Interval(t *testing.T) {
+	for medium, want := range map[host.Medium]string{host.SDCard: "1s", host.SSD: "250ms", host.OtherMedium: "250ms"} {
+		input := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}
+		cfg, err := input.Load(noVariables)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if got := cfg.Settings().Text("mqtt.qos0_sync_interval"); got != want {
+			t.Errorf("medium %d: got %s, want %s", medium, got, want)
+		}
+	}
+}
