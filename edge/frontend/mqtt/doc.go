@@ -12,6 +12,9 @@
 // the publishes that wait for their sync, unless one has its client or its topic name. It also stays behind the
 // entries of other producers, such as rules, that have its topic name.
 //
+// With a commit delay, a QoS 1 message is routed from memory in the same way, ahead of its sync. ahead.go has the rules,
+// and linger.go decides how long each publish waits for a sync that it can share.
+//
 // A mapping can exclude QoS 0 messages from storage. Such an unstored message is in no log and no queue: it
 // waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a
 // deferred value of the table. A message that clears a retained one is always stored, so that a replay
@@ -56,7 +59,8 @@
 // A message on its way into that log is a copy. The queues are congested while too many copies are not
 // durable yet, and routing then waits. They are stalled while the store refuses copies. Stored messages
 // then wait in their logs, and QoS 0 messages overtake them. A connected client that keeps up gets a QoS 0 or 1
-// delivery before its copy is durable; early.go has the rules.
+// delivery before its copy is durable; early.go has the rules. With a commit delay, a copy causes a sync only if a
+// consumer or routing waits for it, or after copyLinger.
 //
 // To read the code of the queues, follow a message:
 //
@@ -93,7 +97,8 @@
 // subscriber receive the message twice. What happens depends on the last stage that the message has reached:
 //
 //  1. The PUBLISH has arrived, but its entry in the topic is not synced. The message may be gone. No PUBACK was sent,
-//     so the publisher has to send it again. If the entry did reach the disk, that makes a second message.
+//     so the publisher has to send it again. If the entry did reach the disk, that makes a second message. With a
+//     commit delay, a subscriber may have received it all the same.
 //  2. The entry is synced and PUBACK is sent, but the copy is not durable. The router has not acknowledged the entry,
 //     so it replays it and makes the copy again. A connected subscriber may have received the message early. It
 //     receives it again even if it has acknowledged it, because a saved cursor never passes a copy that is not durable.
@@ -104,8 +109,8 @@
 //     Sending does not wait for a save of the cursor. If the saved cursor has the slot, the packet ID is the same.
 //     Otherwise the cursor is still before the message, and the queue opens a new slot.
 //  5. The subscriber's PUBACK has arrived, but the cursor is not saved. The message is sent again as in stage 4. The
-//     store saves a changed cursor within its save interval, which is a second plus the commit delay. A disconnection
-//     and a clean stop save it at once.
+//     store saves a changed cursor within a second, or about 11 seconds with a commit delay. A disconnection and a
+//     clean stop save it at once.
 //  6. The cursor is saved. The message is not sent again. Its copy is dead when all other queues have passed it too.
 //
 // The server cannot know what it has sent since the last save. A session that was connected at the crash therefore gets
@@ -116,9 +121,9 @@
 // A crash during a compaction changes none of this. The old entry of a moved message is trimmed only after a feed index
 // with the new entry is saved. Before that, recovery uses the old entry and ignores the new one.
 //
-// TestSessionsSurviveACrashAtEveryWrite checks recovery against a model, and
-// TestEarlyDeliverySurvivesACrashThatLosesItsCopy shows stage 2. The tests of eviction and compaction are in
-// queues_test.go.
+// TestSessionsSurviveACrashAtEveryWrite and TestAcknowledgedMessagesSurviveCrashesAndFailedAppends check recovery
+// against models, and TestEarlyDeliverySurvivesACrashThatLosesItsCopy shows stage 2. The tests of eviction and
+// compaction are in queues_test.go.
 //
 // # Ownership
 //

@@ -63,6 +63,7 @@ type settings struct {
 	broker broker.Options
 	disk   *boltstore.Options          // nil selects the in-memory store
 	wrap   func(edge.Store) edge.Store // if not nil, it returns the store that the server sees
+	faults func(edge.Store) edge.Store // likewise, but the broker sees that store too
 }
 
 // onDisk selects the real store, with a quota in bytes.
@@ -140,9 +141,13 @@ func (b *testBroker) start() {
 		b.store = b.memory
 	}
 
-	b.broker, err = broker.New(b.store, b.settings.broker)
-	b.check(err)
 	store := b.store
+	if b.settings.faults != nil {
+		store = b.settings.faults(store)
+	}
+
+	b.broker, err = broker.New(store, b.settings.broker)
+	b.check(err)
 	if b.settings.wrap != nil {
 		store = b.settings.wrap(store)
 	}

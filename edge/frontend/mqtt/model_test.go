@@ -36,6 +36,9 @@ type model struct {
 	addr   string
 	eager  bool                        // checkpoints and cursor saves are frequent
 	wrap   func(edge.Store) edge.Store // if not nil, it returns the store that the server sees
+	faults func(edge.Store) edge.Store // if not nil, it returns the store that crashes
+
+	savesSyncs bool // set mqtt.Options.SavesSyncs even without a commitDelay
 
 	mu      sync.Mutex
 	conns   []*mqtttest.Conn
@@ -93,10 +96,15 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 // crashed before they were done.
 func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed bool) {
 	store := &crashStore{Store: m.disk, onCrash: m.cut, eager: m.eager}
+	if m.faults != nil {
+		store.Store = m.faults(m.disk)
+	}
+
 	store.left.Store(math.MaxInt64)
 	o := defaultOptions()
 	core := broker.DefaultOptions()
 	o.QueueQuota = 1 << 20
+	o.SavesSyncs = o.SavesSyncs || m.savesSyncs
 	core.SystemSubscription = o.SystemSubscription
 	core.Transactions = true
 	b, err := broker.New(store, core)
