@@ -252,3 +252,10 @@ func (c *capacity) report(st *edge.StoreStats) {
 	usable *= bytes / (bytes + float64(c.entries.Load()*entryOverhead))
 	st.Capacity = min(st.Quota, max(1, int64(usable)))
 }
+
+// isNearlyFull reports whether less than an eighth of the quota, or less than twice the headroom, is free. It does no
+// I/O.
+func (c *capacity) isNearlyFull() bool {
+	quota := c.store.opts.Quota
+	return quota-c.backlog.Load() < quota/8 || c.freeAfterFlush() < 2*c.headroom()
+}

@@ -187,12 +187,7 @@ func (q *storeQuota) measure() *space.Budget {
 func (q *storeQuota) enforce() *space.Budget {
 	q.deadLetters.makeRoom()
 	budget := q.measure()
-
-	// Space is freed only by cursors that are saved, and those can wait for lingering copies.
-	if q.signalFilling(budget) || budget.NeedsReserve(budget.MaxMessage) {
-		q.broker.store.Commit(func(error) {})
-	}
-
+	q.signalFilling(budget)
 	hold := budget.OutOfSpace()
 	switch {
 	case !budget.DropsOldest:
@@ -214,23 +209,21 @@ func (q *storeQuota) enforce() *space.Budget {
 	return budget
 }
 
-// signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had, and reports
-// whether it has.
-func (q *storeQuota) signalFilling(budget *space.Budget) bool {
+// signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had.
+func (q *storeQuota) signalFilling(budget *space.Budget) {
 	q.lowest = min(q.lowest, budget.BacklogBytes)
 	if !budget.FillingSince(q.lowest) {
-		return false
+		return
 	}
 
 	q.lowest = budget.BacklogBytes
+	q.broker.store.Commit(func(error) {}) // cursors can wait for lingering copies, and only saved ones free space
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	close(q.filling)
 	q.filling = make(chan struct{})
-
-	return true
 }
 
 // StoreFilling returns a channel that is closed when the backlog has next taken half of the room that was left, or at
