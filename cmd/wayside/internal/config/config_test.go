@@ -96,12 +96,12 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{
 			"repeated key",
 			"log:\n  level: info\n  level: warn\n",
-			"f.yaml:3:3: log.level: duplicate key, first set on line 2",
+			"f.yaml:3:3: log.level: duplicate key, first set on line 2; merge the two",
 		},
 		{
 			"repeated group",
 			"log: {level: info}\nstorage: {}\nlog: {format: json}\n",
-			"f.yaml:3:1: log: duplicate key, first set on line 1",
+			"f.yaml:3:1: log: duplicate key, first set on line 1; merge the two",
 		},
 		{"number for string", "edge:\n  id: 12\n", "f.yaml:2:7: edge.id: expected a name, got the number 12"},
 		{

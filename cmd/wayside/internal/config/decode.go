@@ -105,7 +105,7 @@ func (d *decoder) eachEntry(n *yaml.Node, path string, visit func(name, value *y
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name := n.Content[i]
 		if first, ok := seen[name.Value]; ok {
-			d.report(name, join(path, name.Value), "duplicate key, first set on line %d", first)
+			d.report(name, join(path, name.Value), "duplicate key, first set on line %d; merge the two", first)
 			continue
 		}
 
