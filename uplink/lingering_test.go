@@ -4,6 +4,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"wayside/uplink/internal/priority"
+	"wayside/uplink/internal/route"
 )
 
 // newLingeringRoute returns a fixture in which message 0 lingers on the route r, and that route.
@@ -90,5 +93,45 @@ func TestSendLingeringLeavesNoBacklogForAStartWithoutTheRoute(t *testing.T) {
 	fx.holds("out", "0 1")
 	if got := fx.up.Status().OrphanedRoutes; len(got) > 0 {
 		t.Errorf("orphaned routes = %+v, want none", got)
+	}
+}
+
+func TestCopiesLingerForHalfOfTheRoutesLingerTime(t *testing.T) {
+	for _, c := range []struct {
+		savesSyncs  bool
+		route, want time.Duration
+	}{
+		{true, 5 * time.Second, 2500 * time.Millisecond},
+		{true, time.Hour, 15 * time.Second},
+		{true, 0, 0},
+		{false, time.Hour, 0},
+	} {
+		cs := copierSet{opts: &Options{SavesSyncs: c.savesSyncs}}
+		if got := cs.linger([]*route.Rule{{Route: Route{Linger: c.route}}}); got != c.want {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
+func TestOnlyAHighRouteReactsToAMessage(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t,
+		Route{MQTT: "+/alarm", To: "out", Priority: priority.High},
+		Route{MQTT: "#", To: "out"},
+		Route{From: "alarms", To: "urgent", Priority: priority.High},
+		Route{From: "readings", To: "other"})
+
+	for _, c := range []struct {
+		source, key string
+		want        bool
+	}{
+		{"mqtt", "pump/alarm", true},
+		{"mqtt", "pump/reading", false},
+		{"alarms", "any", true},
+		{"readings", "pump/alarm", false},
+	} {
+		if got := fx.up.ReactsTo(mustName(t, c.source), c.key); got != c.want {
+			t.Errorf("%+v: got %v", c, got)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
@@ -208,5 +209,24 @@ func TestMissingNamespaceOfATargetComesWithAdvice(t *testing.T) {
 	h.publish("in", "1")
 	if s := h.inState(api.Failing); !strings.Contains(s.Reason, "list it under namespaces") {
 		t.Errorf("reason %q", s.Reason)
+	}
+}
+
+func TestRuleReactsUnlessItsWindowLeavesTimeForLateInput(t *testing.T) {
+	t.Parallel()
+	h := startHarness(t, positive)
+	source := edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "in"}
+	if !h.m.ReactsTo(source, "k") {
+		t.Error("a rule without a window does not react")
+	}
+
+	for grace, want := range map[time.Duration]bool{0: true, time.Second: true, engine.DefaultGrace: false} {
+		r := sums
+		r.Window = new(*sums.Window)
+		r.Window.Grace = grace
+		h.reload(r)
+		if got := h.m.ReactsTo(source, "k"); got != want {
+			t.Errorf("with a grace of %v: got %v, want %v", grace, got, want)
+		}
 	}
 }

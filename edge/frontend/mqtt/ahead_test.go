@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,7 +24,7 @@ import (
 func withCommitDelay(s *settings) { s.mqtt.SavesSyncs = true }
 
 // faultStore makes appends fail, as a real store does: after one failure, a log refuses all appends until Recover. Copies
-// that may linger do so until something else causes a commit.
+// that may linger do so until something else causes a commit, and deferred cursor saves cause none.
 type faultStore struct {
 	edge.Store
 	fault func(log edge.TopicName) error // returns the error of the next append, or nil
@@ -69,6 +68,12 @@ func (l *faultLog) Append(m edge.Message, done func(edge.Entry, error)) {
 	l.Log.Append(m, done)
 }
 
+func (l *faultLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+	if done != nil {
+		l.Log.SaveCursor(name, state, done)
+	}
+}
+
 func (l *faultLog) Recover(done func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -84,26 +89,12 @@ func isCopies(log edge.TopicName) bool {
 
 func isDefaultLog(log edge.TopicName) bool { return log == defaultOptions().Topic }
 
-// faultSwitch fails the appends to the selected logs with the error that is stored in it.
-type faultSwitch struct {
-	selects func(edge.TopicName) bool
-	err     atomic.Pointer[error]
+// withFaults uses a faultStore.
+func withFaults(fault func(edge.TopicName) error) func(*settings) {
+	return func(s *settings) {
+		s.faults = func(store edge.Store) edge.Store { return faultStore{store, fault} }
+	}
 }
-
-func (f *faultSwitch) wrap(store edge.Store) edge.Store {
-	return faultStore{store, func(log edge.TopicName) error {
-		if err := f.err.Load(); err != nil && f.selects(log) {
-			return *err
-		}
-
-		return nil
-	}}
-}
-
-func (f *faultSwitch) configure(s *settings) { s.faults = f.wrap }
-
-// withoutLingerLimit lets copies linger until something else causes a commit.
-func withoutLingerLimit(s *settings) { s.faults = new(faultSwitch).wrap }
 
 func TestOnlySubscribersGetAQoS1MessageBeforeItsSync(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
@@ -172,43 +163,49 @@ func TestQoS1OvertakesOnlyOtherClientsAndTopics(t *testing.T) {
 	s.receiveOnly(lamp, first, sameClient, sameTopic)
 }
 
+// quotaStore gives an in-memory store a quota of 1 MiB, which another topic seems to use up once isFull is set.
+type quotaStore struct {
+	edge.Store
+	isFull *atomic.Bool
+}
+
+func (s quotaStore) Stats() edge.StoreStats {
+	stats := s.Store.Stats()
+	stats.Quota = 1 << 20
+	stats.Capacity = stats.Quota
+	if s.isFull.Load() {
+		stats.BacklogBytes = 2 * stats.Quota
+	}
+
+	return stats
+}
+
+// The server has its producer when the publish arrives, so it is the log that holds or refuses it.
 func TestPublishThatItsLogStopsIsNotDelivered(t *testing.T) {
 	for _, policy := range []broker.FullPolicy{broker.FullHold, broker.FullFail} {
 		t.Run(fmt.Sprint(policy), func(t *testing.T) {
-			b, s := startScene(t, V5, smallStore(policy))
-			consumer := b.consume()
-			lamp := s.subscriber("lamp", 1)
+			var isFull atomic.Bool
+			b, s := startScene(t, V5, withCommitDelay, func(s *settings) {
+				s.faults = func(store edge.Store) edge.Store { return quotaStore{store, &isFull} }
+				s.broker.WhenFull = policy
+			})
+			b.consume()
+			lamp := s.subscriber("#", 1)
 			c := s.client()
+			accepted := s.message("a", strings.Repeat("x", 100<<10), 1)
+			c.Publish(accepted)
 
-			// The store fills up while the server has its producer, so the log is the first to notice.
-			var accepted []Packet
-			var stopped Packet
-			for id := uint16(1); stopped.ID == 0; id++ {
-				m := withID(s.message("lamp", fmt.Sprint(id, strings.Repeat("x", 200<<10)), 1), id)
-				c.Send(m)
-				b.eventually("the outcome", func() bool {
-					stats := b.server.Stats()
-					if stats.Held+int(stats.Rejected) > 0 {
-						stopped = m
-					}
+			isFull.Store(true)
+			c.Send(withID(retained(s.message("a", strings.Repeat("x", 1000<<10), 1)), 2))
+			b.eventually("the publish to be stopped", func() bool {
+				stats := b.server.Stats()
+				return stats.Held == 1 || stats.Rejected == 1
+			})
 
-					return stopped.ID != 0 || len(consumer.deliveries) == int(id)
-				})
-
-				if stopped.ID == 0 {
-					accepted = append(accepted, m)
-					s.receive(lamp, m)
-				}
-			}
-
-			marker := s.message("lamp", "marker", 0)
+			marker := s.message("a", "marker", 0)
 			s.client().Publish(marker)
-			s.receive(lamp, marker)
-
-			if policy == broker.FullHold {
-				consumer.expect(accepted...)
-				s.receiveOnly(lamp, stopped)
-			}
+			s.receive(lamp, accepted, marker)
+			s.require(b.server.Stats().RetainedMessages == 0, "the publish is retained")
 		})
 	}
 }
@@ -228,16 +225,20 @@ func TestThrottledPublishesAreDeliveredInOrder(t *testing.T) {
 }
 
 func TestMessageThatAFullStoreReturnsIsDeliveredOnce(t *testing.T) {
-	fault := &faultSwitch{selects: isDefaultLog}
-	b, s := startScene(t, V311, withCommitDelay, fault.configure)
+	var attempts atomic.Int64
+	b, s := startScene(t, V311, withCommitDelay, withFaults(func(log edge.TopicName) error {
+		if isDefaultLog(log) && attempts.Add(1) <= 2 {
+			return edge.ErrStoreFull
+		}
+
+		return nil
+	}))
+
 	lamp := s.connect(s.persistent("lamp"))
 	lamp.Subscribe(s.topic("a"), 1)
 	c := s.client()
 	on := withID(s.message("a", "on", 1), 1)
 
-	var attempts atomic.Int64
-	fault.selects = func(log edge.TopicName) bool { return isDefaultLog(log) && attempts.Add(1) <= 2 }
-	fault.err.Store(new(edge.ErrStoreFull))
 	c.Send(retained(on))
 	s.receive(lamp, on)
 
@@ -248,32 +249,54 @@ func TestMessageThatAFullStoreReturnsIsDeliveredOnce(t *testing.T) {
 }
 
 func TestQoS1StaysBehindTheBacklogOfAStall(t *testing.T) {
-	fault := &faultSwitch{selects: isCopies}
-	b, s := startScene(t, V311, fault.configure)
+	var hasSpace atomic.Bool
+	var stallEnds sync.Once
+	var disk atomic.Pointer[edgetest.MemStore]
+	resumed := make(chan struct{})
+
+	// The store stops when the stall ends, so that the backlog is not routed yet when the last publish arrives.
+	fault := func(log edge.TopicName) error {
+		switch {
+		case !isCopies(log):
+		case !hasSpace.Load():
+			return edge.ErrStoreFull
+		default:
+			stallEnds.Do(func() {
+				disk.Load().Hold()
+				close(resumed)
+			})
+		}
+
+		return nil
+	}
+	b, s := startScene(t, V311, withFaults(fault))
+	disk.Store(b.memory)
+
 	lamp := s.connect(s.persistent("lamp"))
 	lamp.Subscribe(s.topic("a"), 1)
 	c := s.client()
 
 	// These are more than the copies that memory takes, so that some wait in the log.
+	const size = 100 << 10
 	var sent []Packet
-	publish := func() {
-		m := s.message("a", fmt.Sprint(len(sent), strings.Repeat("x", 100<<10)), 1)
-		c.Publish(m)
-		sent = append(sent, m)
+	for i := range 2 * b.broker.Memory().Budget().MQTTCopies / size {
+		sent = append(sent, s.message("a", fmt.Sprint(i, strings.Repeat("x", size)), 1))
+		c.Publish(sent[i])
 	}
 
-	fault.err.Store(new(edge.ErrStoreFull))
-	for range 2 * b.broker.Memory().Budget().MQTTCopies / (100 << 10) {
-		publish()
-	}
+	// This overtakes them, so they lose their places in the routing order.
+	live := s.message("live", "", 0)
+	display := s.subscriber("live", 0)
+	c.Publish(live)
+	s.receive(display, live)
 
-	fault.err.Store(nil)
-	b.eventually("the stall to end", func() bool {
-		c.Publish(s.message("a", strconv.Itoa(len(sent)), 1))
-		sent = append(sent, s.message("a", strconv.Itoa(len(sent)), 1))
-		return b.server.Stats().QueuedMessages >= int64(len(sent))-1
-	})
-	s.receiveOnly(lamp, sent...)
+	hasSpace.Store(true)
+	<-resumed
+
+	last := s.message("a", "last", 1)
+	admit(c, last)
+	b.memory.Release()
+	s.receiveOnly(lamp, append(sent, last)...)
 }
 
 // lingerRecorder reports the linger time of each copy.
@@ -337,7 +360,8 @@ func TestOnlyAnAwaitedCopyStartsASync(t *testing.T) {
 
 // A member with a clean session causes no sync of its own.
 func TestNewConsumerEndsTheLingerTimeOfItsCopies(t *testing.T) {
-	b, s := startScene(t, V311, withCommitDelay, withoutLingerLimit)
+	noFaults := withFaults(func(edge.TopicName) error { return nil })
+	b, s := startScene(t, V311, withCommitDelay, noFaults, func(s *settings) { s.broker.MaintenanceInterval = time.Hour })
 	first := s.member(s.clean("first"), 1)
 	m := s.message("a", "1", 1)
 	b.asyncProducer()(m) // its copy is made after its sync

@@ -233,3 +233,36 @@ func runRandomSteps(t *testing.T, rng *rand.Rand) {
 	fx.wantQueued(priority.Normal, want[priority.Normal]...)
 	fx.wantQueued(priority.High, want[priority.High]...)
 }
+
+func TestOnlyTheNormalQueueLetsCopiesLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newFixture(t, plan.Filter{Match: "a"}, plan.Filter{Match: "alarm", High: true})
+		fx.linger = 15 * time.Second
+		fx.restart()
+
+		wantPending := func(prio priority.Priority, want int64, when string) {
+			t.Helper()
+			fx.settle()
+			if got := fx.copier.Lag(prio).Pending; got != want {
+				t.Fatalf("%d copies wait for a sync %s, want %d", got, when, want)
+			}
+		}
+
+		fx.send("a", "alarm")
+		wantPending(priority.High, 0, "after an alarm")
+
+		fx.send("a")
+		wantPending(priority.Normal, 1, "during the linger time")
+		time.Sleep(fx.linger)
+		wantPending(priority.Normal, 0, "after the linger time")
+
+		fx.send("a")
+		wantPending(priority.Normal, 1, "before Expedite")
+		if fx.copier.Expedite(t.Context(), fx.source, edge.Latest) {
+			t.Error("the copier has reached the end although a copy lingers")
+		}
+
+		wantPending(priority.Normal, 0, "after Expedite")
+		fx.wantQueued(priority.Normal, 0, 2, 3)
+	})
+}

@@ -51,6 +51,7 @@ type fixture struct {
 	sent   int
 
 	plan     plan.Plan
+	linger   time.Duration // Copier.Linger
 	copier   *Copier
 	cancel   context.CancelFunc
 	result   chan error // receives the result of Run; nil while no copier runs
@@ -167,6 +168,7 @@ func (fx *fixture) start() {
 		Unreadable:          new(atomic.Int64),
 		Repeated:            new(Repeats),
 		UnsyncedBytes:       new(atomic.Int64),
+		Linger:              fx.linger,
 		Compression: Compression{
 			Above:    compressAbove,
 			Span:     batchSpan,
