@@ -81,8 +81,8 @@ type Options struct {
 	// OperationTimeout is the shortest timeout of a connect, a handshake or a request. On a slow link it grows up to
 	// six times.
 	OperationTimeout time.Duration
-	// KeepAlive is the interval between PINGs. A connection that is silent for two intervals is
-	// closed.
+	// KeepAlive is the interval in which the cloud is expected to send a PING. If it does not, the uplink sends its
+	// own. A connection that is silent for two to three intervals is closed.
 	KeepAlive time.Duration
 	// The retry backoff is randomized. Its upper bound doubles from BackoffMin to BackoffMax, or to
 	// RefusedBackoffMax if the cloud is reachable but refuses the request.
@@ -111,7 +111,7 @@ type Options struct {
 	// GapInterval is how often pending gap records are sent, and how often a forwarder may wait for its own.
 	GapInterval time.Duration
 	// IdleTimeout is how long a topic keeps its producer open without messages. The default covers sensors that
-	// report every five minutes. The keepalives during that time cost about as much traffic as connecting again.
+	// report every 15 minutes. The cloud's PINGs during that time cost about as much traffic as connecting again.
 	IdleTimeout time.Duration
 	// MaxProducers limits the producers that topics have open in the cloud, at least 1. When
 	// more topics need one, each keeps its own for ProducerTurn.
@@ -191,7 +191,7 @@ func DefaultOptions() Options {
 		RecordDoubtAfter:       time.Minute,
 		GrowthInterval:         2 * time.Minute,
 		GapInterval:            time.Minute,
-		IdleTimeout:            6 * time.Minute,
+		IdleTimeout:            20 * time.Minute,
 		MaxProducers:           512,
 		ProducerTurn:           10 * time.Second,
 	}

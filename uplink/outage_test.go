@@ -343,7 +343,7 @@ func TestOneLostReceipt(t *testing.T) {
 	}
 }
 
-// The first handshake is the preflight. For its own, the official client would wait a whole keepalive interval.
+// The first handshake is the preflight. The official client does not apply its timeout to its own.
 func TestLostHandshakeOfTheClientEndsAfterTheTimeout(t *testing.T) {
 	t.Parallel()
 	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.KeepAlive = time.Hour })

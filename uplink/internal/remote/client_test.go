@@ -205,11 +205,13 @@ func TestClientSourceHasTheTextsThatAreParsed(t *testing.T) {
 			`Info("TCP connection established")`,
 			`Debugf("` + receivedCommand + `"`,
 			`"remote_addr": opts.physicalAddr`,
+			`"local_addr": c.cnx.LocalAddr()`,
 			`Sprintf("server error: %s: %s"`,
 		},
-		"internal/lookup_service.go": {`Debugf("` + receivedPartitions + `"`, `"no partitioned metadata for topic`},
-		"internal/commands.go":       {`exceeds MaxMessageSize"`},
-		"internal/rpc_client.go":     {`"request timed out"`},
+		"internal/lookup_service.go":  {`Debugf("` + receivedPartitions + `"`, `"no partitioned metadata for topic`},
+		"internal/connection_pool.go": {`Debugf("` + closedUnused + `"`},
+		"internal/commands.go":        {`exceeds MaxMessageSize"`},
+		"internal/rpc_client.go":      {`"request timed out"`},
 	} {
 		source, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), file))
 		if err != nil {

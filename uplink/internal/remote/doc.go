@@ -12,6 +12,7 @@
 // link, the credentials, the topic or one message.
 //
 // Connects and requests have an adaptiveTimeout. A send has a sendWatch instead, which reads the state of its socket.
+// The official client sends no PINGs while the cloud does, so a socketWatch notices a dead link between sends.
 //
 // A [Conn] speaks the protocol with package wire instead. It serves wherever the official client
 // is unsafe or hides the cause of an error: the preflight handshake, downlinks, and reading back

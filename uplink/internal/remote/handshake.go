@@ -322,6 +322,7 @@ type ProbeResult struct {
 func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) {
 	var result ProbeResult
 	p.testPackets.Store(true)
+	p.ownPings.Store(true)        // their interval limits the client's handshake
 	conn, err := p.handshake(ctx) // the official client does not expose certificates
 	result.Credentials = p.auth.currentInfo()
 	result.SmallPackets = p.smallPackets.Load()
@@ -498,6 +499,7 @@ func (p *Pool) NewClient(ctx context.Context) (Client, error) {
 		return nil, err
 	}
 
+	p.ownPings.Store(true) // nothing else detects a dead connection of this client
 	c, err := p.newClient(int(p.host.Load()))
 	if err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -23,6 +24,7 @@ type slogAdapter struct {
 	attrs  []any   // has no spare capacity, because several goroutines append to it
 	cause  error
 	peer   *url.URL // the address that a connection has dialed, or nil
+	local  net.Addr // the local address of a connection, or nil
 }
 
 var (
@@ -43,6 +45,10 @@ func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 	derived.attrs = slices.Clip(attrs)
 	if peer, ok := fields["remote_addr"].(*url.URL); ok {
 		derived.peer = peer
+	}
+
+	if local, ok := fields["local_addr"].(net.Addr); ok {
+		derived.local = local
 	}
 
 	return &derived
@@ -85,11 +91,14 @@ func (l *slogAdapter) Debugf(format string, args ...any) {
 	case l.client == nil:
 	case format == receivedPartitions:
 		l.client.observePartitions(args[0], args[1])
+	case format == closedUnused:
+		l.client.unusedClosed.Add(1)
 	case format == receivedCommand:
 		if command, ok := args[0].(proto.Message); ok {
 			addMissingBody(command.ProtoReflect())
 			l.client.sendErrors.observe(command)
 			l.client.observeNotReady(command)
+			l.client.observePing(l.local, command)
 		}
 	}
 }

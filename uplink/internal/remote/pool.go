@@ -91,6 +91,7 @@ type Pool struct {
 
 	testPackets  atomic.Bool // a connection has stalled, so handshakes include a packet of full size until one passes
 	smallPackets atomic.Bool // the path has dropped such packets, so all connections use smallSegment
+	ownPings     atomic.Bool // new clients send PINGs, because those of the cloud are rare or no socketWatch covers them
 
 	generation atomic.Int64 // the number of calls of RenewCredentials
 
@@ -118,13 +119,27 @@ type client struct {
 	host           int                   // index in Pool.hosts
 	timeout        time.Duration         // of its connects and requests
 	resetCause     atomic.Pointer[error] // why one of its sockets was reset, or nil
+	sendsPings     bool                  // Pool.ownPings when it was created
+	unusedClosed   atomic.Int64          // the connections that it has closed after unusedConnTimeout
 	createdAt      time.Time
 	generation     int64     // Pool.generation when it was created
 	fingerprint    string    // of its tlsFiles
 	filesCheckedAt time.Time // guarded by Pool.mu
 	refs           int       // guarded by Pool.mu
 	retired        bool      // guarded by Pool.mu
+
+	unansweredSince time.Time // the start of the first of the latest requests that all timed out; guarded by Pool.mu
+
+	watchMu sync.Mutex
+	watches []*socketWatch
 }
+
+// unusedConnTimeout is how often the official client closes the connections that have had no producer or request for
+// that long, such as that of its lookups. It accepts no lower value.
+const unusedConnTimeout = time.Minute
+
+// closedUnused is the format of the client's debug line about such a connection.
+const closedUnused = "Closed connection from pool due to inactivity. logical_addr=%+v physical_addr=%+v"
 
 // NewPool returns a pool that has no connection yet. config.URL must be valid. Producers and
 // clients are closed in the background, on goroutines that wg starts.
@@ -199,6 +214,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 	c := &client{
 		pool: p, sendErrors: new(sendErrorRouter), host: host, timeout: p.timeout(), createdAt: time.Now(),
 		fingerprint: files.fingerprint, filesCheckedAt: time.Now(), generation: p.generation.Load(),
+		sendsPings: p.ownPings.Load(),
 	}
 	transport, err := p.auth.tlsConfig(files)
 	if err != nil {
@@ -206,14 +222,15 @@ func (p *Pool) newClient(host int) (*client, error) {
 	}
 
 	options := pulsar.ClientOptions{
-		URL:               p.hostURL(host),
-		ListenerName:      p.cfg.Listener,
-		Authentication:    p.auth,
-		TLSConfig:         transport,
-		ConnectionTimeout: c.timeout,
-		OperationTimeout:  c.timeout,
-		KeepAliveInterval: p.cfg.KeepAlive,
-		Logger:            &slogAdapter{pool: p, client: c},
+		URL:                   p.hostURL(host),
+		ListenerName:          p.cfg.Listener,
+		Authentication:        p.auth,
+		TLSConfig:             transport,
+		ConnectionTimeout:     c.timeout,
+		OperationTimeout:      c.timeout,
+		KeepAliveInterval:     c.pingInterval(),
+		ConnectionMaxIdleTime: unusedConnTimeout,
+		Logger:                &slogAdapter{pool: p, client: c},
 		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
@@ -250,10 +267,12 @@ func (c *client) finishRequest(began time.Time, err error) error {
 		return *cause
 	}
 
-	if err != nil && IsTimeout(err) && c.isHeldUp(c.timeout/2) {
+	timedOut := err != nil && IsTimeout(err)
+	if timedOut && c.isHeldUp(c.timeout/2) {
 		return ErrTooMuchInFlight
 	}
 
+	c.retireIfUnanswered(began, timedOut)
 	c.pool.requests.observe(began, c.timeout, err)
 
 	return err
@@ -270,7 +289,7 @@ func (p *Pool) retireIfOutdated() {
 	}
 
 	lacksRelay := c.relay == nil && p.smallPackets.Load()
-	if c.timeout != p.timeout() || lacksRelay {
+	if c.timeout != p.timeout() || lacksRelay || c.sendsPings != p.ownPings.Load() {
 		c.retireLocked()
 	}
 }
@@ -284,8 +303,7 @@ func (c *client) release() {
 	c.closeUnusedLocked()
 }
 
-// retire removes the client from the pool. Otherwise it would reuse its dead connection until its
-// keepalive fails.
+// retire removes the client from the pool. Otherwise it would reuse its dead connection.
 func (c *client) retire() {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
@@ -340,7 +358,7 @@ func (p *Pool) onTimeout(since time.Time) {
 	c := p.current
 	p.mu.Unlock()
 	if c != nil && c.createdAt.Before(since) {
-		p.doubt.raise() // the official client would wait a whole keepalive interval for a handshake
+		p.doubt.raise() // the official client does not apply its timeout to a handshake
 		c.retire()
 	}
 }
@@ -395,7 +413,7 @@ func (p *Pool) onClientLog(line string, cause error) {
 			denied = true
 		}
 	case strings.HasPrefix(line, "Detected stale connection"):
-		hint = "the connection stopped responding"
+		hint = stoppedResponding
 	default:
 		return
 	}

@@ -104,17 +104,40 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 }
 
 // abandonIfSilent retires the client and cancels a request that begins now, if that outlasts its timeout on a silent
-// link. The client does not apply the timeout to a handshake, for which it waits a whole keepalive interval.
-func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func() bool) {
+// link. The client does not apply the timeout to a handshake. A request gets longer while other topics get receipts,
+// but its own cloud broker may still be silent.
+func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func()) {
 	began := time.Now()
+	margin := c.pool.cfg.OperationTimeout
+	abandon := func() {
+		c.pool.doubt.raise()
+		c.retire()
+		cancel(c.finishRequest(began, errSilent))
+	}
 
-	return time.AfterFunc(c.timeout+c.pool.cfg.OperationTimeout/2, func() {
+	early := time.AfterFunc(c.timeout+margin/2, func() {
 		if c.pool.Breaker.SilentSince(began) {
-			c.pool.doubt.raise()
-			c.retire()
-			cancel(c.finishRequest(began, errSilent))
+			abandon()
 		}
-	}).Stop
+	})
+	late := time.AfterFunc(c.timeout+2*margin, abandon)
+
+	return func() {
+		early.Stop()
+		late.Stop()
+	}
+}
+
+// createProducer is like CreateProducer. The client takes a connection that is still in its handshake for an unused
+// one, and may close it, so createProducer tries once more after that.
+func (c *client) createProducer(opts pulsar.ProducerOptions) (pulsar.Producer, error) {
+	closedBefore := c.unusedClosed.Load()
+	producer, err := c.CreateProducer(opts)
+	if err != nil && c.unusedClosed.Load() != closedBefore && !c.isRetired() {
+		return c.CreateProducer(opts)
+	}
+
+	return producer, err
 }
 
 func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
@@ -124,7 +147,7 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 
 	// Nothing is encrypted: the hook for encryption is how Send passes its own frame to the client.
 	restore := c.lookupErrors.watch(opts.Topic)
-	pr.inner, err = c.CreateProducer(pulsar.ProducerOptions{
+	pr.inner, err = c.createProducer(pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
 		Name:                            opts.Name,
 		Schema:                          opts.Schema,
@@ -183,6 +206,8 @@ func (pr *Producer) usePrivateFields() error {
 	if pr.socket = pr.client.relay.socketFor(conn); pr.socket == nil {
 		return ErrDisconnected
 	}
+
+	pr.client.watchSocket(conn.LocalAddr(), pr.socket)
 
 	pr.id = *id
 	pr.LastSequenceID = max(int64(**next)-1, -1)

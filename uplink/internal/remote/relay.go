@@ -187,7 +187,7 @@ func (r *relay) serve(ctx context.Context, client net.Conn) {
 			err = up.copyFrame(r.rewrite)
 		}
 	})
-	// The client gives up on a silent connection after two keepalive intervals. The timeout covers
+	// A silent connection of a producer is closed sooner; see socketWatch. The timeout covers
 	// the case that the other goroutine is blocked in a write and does not notice.
 	down := newFramePipe(client, cloud, 3*r.pool.cfg.KeepAlive)
 	if err = down.copyFrame(r.rewrite); err != nil { // TLS 1.3 rejects a client certificate at this point.

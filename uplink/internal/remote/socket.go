@@ -39,13 +39,14 @@ func socketOf(conn net.Conn) *net.TCPConn {
 	}
 }
 
-// socketState is the kernel's view of the sending side of a connection.
+// socketState is the kernel's view of a connection.
 type socketState struct {
 	acked      int64         // bytes that the peer has acknowledged since the connection was opened
 	delivered  uint32        // segments, including those that have arrived after a lost one; 0 before Linux 4.18
 	queued     int           // bytes that are written, and not yet acknowledged
 	packetSize int           // the MTU of the path
 	roundTrip  time.Duration // smoothed, including the time in queues
+	silence    time.Duration // since data last arrived
 }
 
 // readSocketState returns false if the socket is closed.
@@ -63,11 +64,17 @@ func readSocketState(socket *net.TCPConn) (s socketState, ok bool) {
 
 		s = socketState{acked: int64(info.Bytes_acked), delivered: info.Delivered, packetSize: int(info.Pmtu)}
 		s.roundTrip = time.Duration(info.Rtt) * time.Microsecond
+		s.silence = time.Duration(info.Last_data_recv) * time.Millisecond
 		s.queued, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
 		ok = err == nil
 	})
 
 	return s, ok
+}
+
+func isOpen(socket *net.TCPConn) bool {
+	_, open := readSocketState(socket)
+	return open
 }
 
 // handshakeConn fails a handshake when the peer is silent for timeout, however long the whole takes.
