@@ -349,3 +349,29 @@ func TestSlowLinkTimeoutsDoNotProlongAnOutage(t *testing.T) {
 	s.awaitSent("in-0", 10*time.Second)
 	s.verify()
 }
+
+// No message is sent, so only the cloud's missing PINGs show the outage.
+func TestSlowLinkThatDiesWhileIdleIsNoticedWithin90Seconds(t *testing.T) {
+	t.Parallel()
+
+	for name, idle := range map[string]time.Duration{"before the first PING": time.Second, "later": 95 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startRemoteSite(t, linkShape{kbits: 1000, rtt: 100 * time.Millisecond}, cloudWithTLS, 0)
+			hasDisconnected := func() bool { return s.UplinkStatus().Topics[0].Reconnects > 0 }
+			s.deliver("in-0", readingSize, time.Minute)
+			s.runFor(idle)
+			if hasDisconnected() {
+				t.Fatal("a connection that works was closed")
+			}
+
+			s.path.change(func(l *linkShape) { l.down = true })
+			s.mayFail = true
+			t.Logf("the outage was noticed after %v", s.await("noticing the outage", 90*time.Second, hasDisconnected))
+
+			s.path.change(func(l *linkShape) { l.down = false })
+			s.deliver("in-0", readingSize, time.Minute)
+			s.verify()
+		})
+	}
+}
