@@ -535,8 +535,8 @@ func (l *topicLog) Properties() (value []byte, err error) {
 // pulseOp belongs to no topic and changes nothing.
 type pulseOp struct{ baseOp }
 
-// Pulse is a liveness check that writes nothing: done runs when the committer reaches it in the
-// queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
+// Pulse is a liveness check. It has no change of its own, but commits the lazy appends before it. done runs when the
+// committer reaches it in the queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
 func (s *Store) Pulse(done func(error)) { s.queue.put(&pulseOp{baseOp{done: done}}) }
 
 // Commit implements edge.Store.

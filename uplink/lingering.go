@@ -27,7 +27,7 @@ func sendLingering(ctx context.Context, forwarders []*forwarder) {
 		for _, f := range forwarders {
 			switch {
 			case !f.onlyLingers():
-			case f.awaitsCopies(ctx):
+			case f.expediteCopies(ctx):
 				unfinished = append(unfinished, f)
 			case f.reporter.status().Backlog > 0:
 				f.source.flush.Store(true)
@@ -54,9 +54,9 @@ func (f *forwarder) onlyLingers() bool {
 	return !status.State.Failing() && status.BacklogBytes <= int64(max(compressAbove, f.link.opts.MaxBatchBytes))
 }
 
-// awaitsCopies reports whether stored messages may be on their way into the queue of f, and ends the linger time of
-// their copies. It may block on the store.
-func (f *forwarder) awaitsCopies(ctx context.Context) bool {
+// expediteCopies ends the linger time of the copies for the queue of f, and reports whether stored messages may still
+// be on their way there. It may block on the store.
+func (f *forwarder) expediteCopies(ctx context.Context) bool {
 	c := f.up.copiers.find(f.name)
 	source := f.link.broker.Loaded(f.sourceName())
 

@@ -98,7 +98,7 @@ func TestSendLingeringLeavesNoBacklogForAStartWithoutTheRoute(t *testing.T) {
 
 func TestCopiesLingerForHalfOfTheRoutesLingerTime(t *testing.T) {
 	for _, c := range []struct {
-		savesSyncs  bool
+		sharesSyncs bool
 		route, want time.Duration
 	}{
 		{true, 5 * time.Second, 2500 * time.Millisecond},
@@ -106,7 +106,7 @@ func TestCopiesLingerForHalfOfTheRoutesLingerTime(t *testing.T) {
 		{true, 0, 0},
 		{false, time.Hour, 0},
 	} {
-		cs := copierSet{opts: &Options{SavesSyncs: c.savesSyncs}}
+		cs := copierSet{opts: &Options{SharesSyncs: c.sharesSyncs}}
 		if got := cs.linger([]*route.Rule{{Route: Route{Linger: c.route}}}); got != c.want {
 			t.Errorf("%+v: got %v", c, got)
 		}
@@ -134,4 +134,30 @@ func TestOnlyAHighRouteReactsToAMessage(t *testing.T) {
 			t.Errorf("%+v: got %v", c, got)
 		}
 	}
+}
+
+func TestCopyThatWaitsForASyncCountsAsLingeringAndIsSentAtAStop(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Linger: time.Hour})
+	fx.opts.SharesSyncs = true
+	fx.restart(fx.opts)
+	fx.stamp = true
+
+	fx.send(0, "a")
+	fx.eventually("the message to linger", func() bool {
+		topics := fx.up.Status().Topics
+		if len(topics) != 1 || topics[0].Backlog == 0 {
+			return false
+		}
+
+		// The copy is in the queue once it is synced, and only the forwarder then says that it lingers.
+		if topics[0].Lingering == 0 && fx.up.copiers.all()[0].Lag(priority.Normal).Pending > 0 {
+			t.Fatalf("a copy that waits for its sync counts as overdue: %+v", topics[0])
+		}
+
+		return true
+	})
+
+	fx.up.SendLingering(t.Context())
+	fx.holds("out", "0")
 }

@@ -118,9 +118,9 @@ type Options struct {
 	MaxProducers int
 	ProducerTurn time.Duration
 
-	// SavesSyncs is for a store with a commit delay. The copies of mqtt routes then use a part of the route's linger time
-	// to wait for a sync that they can share.
-	SavesSyncs bool
+	// SharesSyncs is for a store with a commit delay. The copies of mqtt routes then use a part of the route's linger
+	// time to wait for a sync that they can share.
+	SharesSyncs bool
 
 	// Store persists pauses and the last settings. New, Suspend and Effects require it.
 	Store edge.KV

@@ -114,7 +114,7 @@ type Hooks struct {
 	Queues func(broker.QueuesFunc) broker.QueuesFunc
 	// WritesTo reports whether the component writes to a topic, which is then never partitioned automatically.
 	WritesTo func(edge.TopicName) bool
-	// ReactsTo reports whether the component may publish a result as soon as a message with a key is synced to a topic.
+	// ReactsTo reports whether the component needs the messages of a topic with a key to be synced promptly.
 	ReactsTo func(topic edge.TopicName, key string) bool
 	// ClockChanged is called after a step of the wall clock.
 	ClockChanged func()

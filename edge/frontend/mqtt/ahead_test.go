@@ -21,10 +21,10 @@ import (
 )
 
 // withCommitDelay is for a test of behavior that exists only with a commit delay.
-func withCommitDelay(s *settings) { s.mqtt.SavesSyncs = true }
+func withCommitDelay(s *settings) { s.mqtt.SharesSyncs = true }
 
-// faultStore makes appends fail, as a real store does: after one failure, a log refuses all appends until Recover. Copies
-// that may linger do so until something else causes a commit, and deferred cursor saves cause none.
+// faultStore makes appends fail, as a real store does: after one failure, a log refuses all appends until Recover.
+// Copies that may linger do so until something else causes a commit, and deferred cursor saves cause none.
 type faultStore struct {
 	edge.Store
 	fault func(log edge.TopicName) error // returns the error of the next append, or nil
@@ -112,6 +112,7 @@ func TestOnlySubscribersGetAQoS1MessageBeforeItsSync(t *testing.T) {
 
 		b.memory.Hold()
 		publisher.Send(retained(on))
+
 		for _, c := range subscribers {
 			s.receive(c, on)
 		}
@@ -129,7 +130,7 @@ func TestOnlySubscribersGetAQoS1MessageBeforeItsSync(t *testing.T) {
 }
 
 func TestQoS1WaitsForItsSyncWithoutACommitDelay(t *testing.T) {
-	b, s := startScene(t, V311, func(s *settings) { s.mqtt.SavesSyncs = false })
+	b, s := startScene(t, V311, func(s *settings) { s.mqtt.SharesSyncs = false })
 	lamp := s.subscriber("#", 1)
 	on := s.message("lamp", "on", 1)
 	marker := s.message("bell", "ring", 0)
@@ -252,7 +253,7 @@ func TestQoS1StaysBehindTheBacklogOfAStall(t *testing.T) {
 	var hasSpace atomic.Bool
 	var stallEnds sync.Once
 	var disk atomic.Pointer[edgetest.MemStore]
-	resumed := make(chan struct{})
+	var resumed atomic.Bool
 
 	// The store stops when the stall ends, so that the backlog is not routed yet when the last publish arrives.
 	fault := func(log edge.TopicName) error {
@@ -263,7 +264,7 @@ func TestQoS1StaysBehindTheBacklogOfAStall(t *testing.T) {
 		default:
 			stallEnds.Do(func() {
 				disk.Load().Hold()
-				close(resumed)
+				resumed.Store(true)
 			})
 		}
 
@@ -291,7 +292,7 @@ func TestQoS1StaysBehindTheBacklogOfAStall(t *testing.T) {
 	s.receive(display, live)
 
 	hasSpace.Store(true)
-	<-resumed
+	b.eventually("the stall to end", resumed.Load)
 
 	last := s.message("a", "last", 1)
 	admit(c, last)
@@ -338,8 +339,9 @@ func TestOnlyAnAwaitedCopyStartsASync(t *testing.T) {
 	expect := func(name string, qos byte, size int, isAwaited bool) {
 		t.Helper()
 		s.publish(s.message(name, strings.Repeat("x", size), qos))
+		b.eventually("the copy", func() bool { return len(lingers) > 0 })
 		got := <-lingers
-		want := !isAwaited && b.settings.mqtt.SavesSyncs
+		want := !isAwaited && b.settings.mqtt.SharesSyncs
 		s.require((got > 0) == want, "the copy for %s with QoS %d lingers for %v", name, qos, got)
 	}
 
@@ -353,6 +355,7 @@ func TestOnlyAnAwaitedCopyStartsASync(t *testing.T) {
 	expect("present", 2, 1, true)
 
 	connect("stalled", ReceiveMaximum.Int(1))
+
 	for range 4 {
 		expect("stalled", 1, 50<<10, false)
 	}
@@ -361,13 +364,16 @@ func TestOnlyAnAwaitedCopyStartsASync(t *testing.T) {
 // A member with a clean session causes no sync of its own.
 func TestNewConsumerEndsTheLingerTimeOfItsCopies(t *testing.T) {
 	noFaults := withFaults(func(edge.TopicName) error { return nil })
-	b, s := startScene(t, V311, withCommitDelay, noFaults, func(s *settings) { s.broker.MaintenanceInterval = time.Hour })
+	b, s := startScene(t, V311, withCommitDelay, noFaults, func(s *settings) {
+		s.broker.MaintenanceInterval = time.Hour
+	})
 	first := s.member(s.clean("first"), 1)
 	m := s.message("a", "1", 1)
 	b.asyncProducer()(m) // its copy is made after its sync
 	s.take(first, m)
 
 	second := s.member(s.clean("second"), 1)
+	second.Conn.Timeout = 40 * time.Second // less than the interval of checkpoints, which also end the linger time
 	first.Close()
 	s.receive(second, m)
 	s.require(b.server.Stats().Dropped.Damaged == 0, "a copy was read before its sync")
@@ -396,12 +402,13 @@ type aheadModel struct {
 	model
 	random *rand.Rand
 
-	sent     [aheadPublishers]int     // the number of each publisher's last message
-	acked    [aheadPublishers][]int   // the numbers that have a successful acknowledgement
-	gotQoS   map[string]byte          // by payload
-	got      map[string][]string      // the payloads of each subscriber, in order
-	failAt   [2]atomic.Int64          // the appends until one fails: to the log, and to the copies
-	failWith [2]atomic.Pointer[error] // the errors of those appends
+	sent     [aheadPublishers]int                      // the number of each publisher's last message
+	acked    [aheadPublishers][]int                    // the numbers that have a successful acknowledgement
+	gotQoS   map[string]byte                           // by payload
+	got      map[string][]string                       // the payloads of each subscriber, in order
+	failAt   [2]atomic.Int64                           // the appends until one fails: to the log, and to the copies
+	failWith [2]atomic.Pointer[error]                  // the errors of those appends
+	refuses  atomic.Pointer[func(edge.TopicName) bool] // if set, it selects further appends that fail
 }
 
 const aheadPublishers = 2
@@ -420,14 +427,11 @@ func TestAcknowledgedMessagesSurviveCrashesAndFailedAppends(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			m := &aheadModel{random: rand.New(rand.NewPCG(seed, 0)), gotQoS: map[string]byte{}, got: map[string][]string{}}
-			m.t = t
-			m.disk = edgetest.NewMemStore()
+			m := newAheadModel(t)
+			m.random = rand.New(rand.NewPCG(seed, 0))
 			m.eager = seed%2 == 1
-			m.faults = func(store edge.Store) edge.Store { return faultStore{store, m.fault} }
-			defer func() { _ = m.disk.Close() }() // it has no changes
-
 			m.run(math.MaxInt64, m.subscribeAll)
+
 			for range 4 {
 				m.run(1+m.random.Int64N(60), m.exchange)
 			}
@@ -437,7 +441,21 @@ func TestAcknowledgedMessagesSurviveCrashesAndFailedAppends(t *testing.T) {
 	}
 }
 
+func newAheadModel(t *testing.T) *aheadModel {
+	m := &aheadModel{gotQoS: map[string]byte{}, got: map[string][]string{}}
+	m.t = t
+	m.disk = edgetest.NewMemStore()
+	m.faults = func(store edge.Store) edge.Store { return faultStore{store, m.fault} }
+	t.Cleanup(func() { _ = m.disk.Close() }) // it has no changes
+
+	return m
+}
+
 func (m *aheadModel) fault(log edge.TopicName) error {
+	if refuses := m.refuses.Load(); refuses != nil && (*refuses)(log) {
+		return errDisk
+	}
+
 	for i, selects := range []func(edge.TopicName) bool{isDefaultLog, isCopies} {
 		if selects(log) && m.failAt[i].Add(-1) == 0 {
 			return *m.failWith[i].Load()
@@ -548,7 +566,7 @@ func (m *aheadModel) verify(*broker.Broker) (err error) {
 		err = errors.Join(err, m.receiveUntil(m.client(Packet{ClientID: id}).Conn, id, "end"))
 		for publisher, want := range m.acked {
 			if got := firstArrivals(m.got[id], publisher, want); !slices.Equal(got, want) {
-				m.t.Errorf("subscriber %s got %v of publisher %d, want %v; all: %q", id, got, publisher, want, m.got[id])
+				m.t.Errorf("subscriber %s got %v of publisher %d, want %v", id, got, publisher, want)
 			}
 		}
 	}
@@ -570,7 +588,7 @@ func (m *aheadModel) verify(*broker.Broker) (err error) {
 		c := m.client(Packet{ClientID: "late", CleanStart: true})
 		c.Subscribe(fmt.Sprint("data/", publisher), 0)
 		if _, number := parseAheadPayload(c.Receive().Payload); number < slices.Max(acked) {
-			m.t.Errorf("publisher %d has the retained message %d, but %d is acknowledged", publisher, number, slices.Max(acked))
+			m.t.Errorf("publisher %d has the retained message %d, but %v are acknowledged", publisher, number, acked)
 		}
 	}
 
@@ -594,16 +612,12 @@ func firstArrivals(payloads []string, publisher int, selected []int) (numbers []
 	return numbers
 }
 
-// script returns a model with an absent persistent subscriber of all topics, for a fixed sequence of events.
-func script(t *testing.T) *aheadModel {
+// newScriptedModel returns a model with an absent persistent subscriber of all topics, for a fixed sequence of events.
+func newScriptedModel(t *testing.T) *aheadModel {
 	t.Parallel()
 
-	m := &aheadModel{gotQoS: map[string]byte{}, got: map[string][]string{}}
-	m.t = t
-	m.disk = edgetest.NewMemStore()
-	m.faults = func(store edge.Store) edge.Store { return faultStore{store, m.fault} }
-	m.savesSyncs = true
-	t.Cleanup(func() { _ = m.disk.Close() }) // it has no changes
+	m := newAheadModel(t)
+	m.sharesSyncs = true
 	m.run(math.MaxInt64, m.subscribeAll)
 
 	return m
@@ -623,7 +637,7 @@ func (m *aheadModel) requireQueued(want ...string) {
 }
 
 func TestReplayDoesNotRepeatAMessageThatWentAhead(t *testing.T) {
-	m := script(t)
+	m := newScriptedModel(t)
 	m.run(math.MaxInt64, func(*broker.Broker) error {
 		c := m.client(Packet{ClientID: "publisher"})
 		c.Publish(Packet{QoS: 1, Topic: "data/a", Payload: "1"})
@@ -634,7 +648,7 @@ func TestReplayDoesNotRepeatAMessageThatWentAhead(t *testing.T) {
 }
 
 func TestCopyThatOutlivesItsEntryHidesNoLaterMessage(t *testing.T) {
-	m := script(t)
+	m := newScriptedModel(t)
 	m.run(math.MaxInt64, func(*broker.Broker) error {
 		m.failWith[0].Store(&errDisk)
 		m.failAt[0].Store(1)
@@ -654,14 +668,14 @@ func TestCopyThatOutlivesItsEntryHidesNoLaterMessage(t *testing.T) {
 }
 
 func TestOvertakingCopyHidesNoEarlierMessage(t *testing.T) {
-	m := script(t)
+	m := newScriptedModel(t)
 	m.run(math.MaxInt64, func(*broker.Broker) error {
 		c := m.client(Packet{ClientID: "first"})
 		other := m.client(Packet{ClientID: "second"})
 
 		// Only the copy of the message that overtakes is stored.
-		m.failWith[1].Store(&errDisk)
-		m.failAt[1].Store(2)
+		var copies atomic.Int64
+		m.refuses.Store(new(func(log edge.TopicName) bool { return isCopies(log) && copies.Add(1) > 1 }))
 		m.disk.Hold()
 		admit(c, Packet{Type: PUBLISH, QoS: 2, Topic: "unsubscribed"})
 		admit(c, Packet{Type: PUBLISH, QoS: 1, Topic: "data/a", Payload: "overtaken"})
@@ -673,6 +687,6 @@ func TestOvertakingCopyHidesNoEarlierMessage(t *testing.T) {
 		return nil
 	})
 
-	m.failAt[1].Store(0)
+	m.refuses.Store(nil)
 	m.requireQueued("overtakes", "overtaken", "overtakes")
 }

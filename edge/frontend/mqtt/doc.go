@@ -12,8 +12,8 @@
 // the publishes that wait for their sync, unless one has its client or its topic name. It also stays behind the
 // entries of other producers, such as rules, that have its topic name.
 //
-// With a commit delay, a QoS 1 message is routed from memory in the same way, ahead of its sync. ahead.go has the rules,
-// and linger.go decides how long each publish waits for a sync that it can share.
+// With a commit delay, a QoS 1 message is routed from memory in the same way, ahead of its sync. ahead.go has the
+// rules, and linger.go decides how long each publish waits for a sync that it can share.
 //
 // A mapping can exclude QoS 0 messages from storage. Such an unstored message is in no log and no queue: it
 // waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a
@@ -35,7 +35,7 @@
 //   - A QoS 0 message or a will reaches MQTT subscribers, but is counted as not stored; see messageLog.failLocked.
 //   - At edge.ErrQuotaHold, a QoS 1 or 2 publish is held in memory, neither answered nor delivered, and
 //     messageLog.reconnectLoop retries it. If no more can be held, conn.readPublish stops reading the connection, which
-//     is closed after heldTimeout.
+//     is closed after heldTimeout. Subscribers have a held publish already if it went ahead, and the store returned it.
 //   - At edge.ErrQuotaFail, publish.rejectLocked answers Quota Exceeded, or disconnects a client older than 5.0.
 //
 // The tests are in admission_test.go for the first place, and in limits_test.go for the second.

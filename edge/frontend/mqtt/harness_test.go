@@ -51,7 +51,7 @@ func TestMain(m *testing.M) {
 // defaultOptions returns the default options for the current commitDelay.
 func defaultOptions() mqtt.Options {
 	o := mqtt.DefaultOptions()
-	o.SavesSyncs = commitDelay > 0
+	o.SharesSyncs = commitDelay > 0
 	return o
 }
 

@@ -3,11 +3,11 @@ package mqtt
 import "time"
 
 const (
-	// reactionLinger is how long a QoS 0 message that Options.ReactsTo selects may wait for a sync. It is not 0, so that
-	// such messages share their syncs also in a store without a commit delay.
+	// reactionLinger is how long a QoS 0 message that Options.ReactsTo selects may wait for a sync. It is not 0, so
+	// that such messages share their syncs also in a store without a commit delay.
 	reactionLinger = 10 * time.Millisecond
-	// ackLinger is how long a publish that is routed ahead may wait for a sync. Some libraries for microcontrollers give
-	// up on a PUBACK after 500 ms.
+	// ackLinger is how long a publish that is routed ahead may wait for a sync. Some libraries for microcontrollers
+	// give up on a PUBACK after 500 ms.
 	ackLinger = 250 * time.Millisecond
 
 	// youngConnection covers a battery sensor, which connects, reports, and stays awake until it has its PUBACKs.

@@ -67,33 +67,37 @@ func TestOnlySteadyTrafficIsBusy(t *testing.T) {
 	}
 }
 
-func TestInputOfAReactingReaderDoesNotLinger(t *testing.T) {
+func TestLingerTimeFollowsFromTheMessageItsClientAndTheSite(t *testing.T) {
 	s := &Server{started: time.Now().Add(-time.Minute)}
 	s.opts.QoS0SyncInterval = time.Second
 	s.opts.ReactsTo = func(_ edge.TopicName, name string) bool { return name == "switch" }
 	l := &messageLog{srv: s}
 
 	for _, c := range []struct {
-		name string
-		kind originKind
-		want time.Duration
+		name               string
+		kind               originKind
+		isQuiet, isAwaited bool
+		want               time.Duration
 	}{
-		{"reading", originAhead, ackLinger},
-		{"switch", originAhead, 0},
-		{"reading", originLive, time.Second},
-		{"switch", originLive, reactionLinger},
-		{"reading", originClient, 0},
-		{"reading", originQoS2, 0},
-		{"reading", originWill, 0},
+		{name: "reading", kind: originAhead, want: ackLinger},
+		{name: "reading", kind: originAhead, isQuiet: true},
+		{name: "reading", kind: originAhead, isAwaited: true},
+		{name: "switch", kind: originAhead},
+		{name: "reading", kind: originLive, want: time.Second},
+		{name: "switch", kind: originLive, want: reactionLinger},
+		{name: "reading", kind: originClient},
+		{name: "reading", kind: originQoS2},
+		{name: "reading", kind: originWill},
 	} {
-		for i := range s.traffic.bursts {
-			s.traffic.bursts[i] = time.Hour // the server stays busy, however slowly the test runs
+		s.traffic = traffic{}
+		if !c.isQuiet { // these times are in the future, so the server stays busy however slowly the test runs
+			s.traffic.bursts = [busyBursts]time.Duration{time.Hour, time.Hour, time.Hour}
 		}
 
-		p := &publish{msg: new(message), origin: origin{kind: c.kind}, mayLinger: true}
+		p := &publish{msg: new(message), origin: origin{kind: c.kind}, mayLinger: !c.isAwaited}
 		p.msg.Topic = c.name
 		if got := l.lingerLocked(p); got != c.want {
-			t.Errorf("%s with origin %d: got %v, want %v", c.name, c.kind, got, c.want)
+			t.Errorf("%+v: got %v", c, got)
 		}
 	}
 }

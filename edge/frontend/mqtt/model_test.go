@@ -38,7 +38,7 @@ type model struct {
 	wrap   func(edge.Store) edge.Store // if not nil, it returns the store that the server sees
 	faults func(edge.Store) edge.Store // if not nil, it returns the store that crashes
 
-	savesSyncs bool // set mqtt.Options.SavesSyncs even without a commitDelay
+	sharesSyncs bool // set mqtt.Options.SharesSyncs even without a commitDelay
 
 	mu      sync.Mutex
 	conns   []*mqtttest.Conn
@@ -104,7 +104,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	o := defaultOptions()
 	core := broker.DefaultOptions()
 	o.QueueQuota = 1 << 20
-	o.SavesSyncs = o.SavesSyncs || m.savesSyncs
+	o.SharesSyncs = o.SharesSyncs || m.sharesSyncs
 	core.SystemSubscription = o.SystemSubscription
 	core.Transactions = true
 	b, err := broker.New(store, core)

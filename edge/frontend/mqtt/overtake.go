@@ -20,11 +20,11 @@ func (r *router) placeLocked(item *routingItem) int {
 	}
 
 	for i, other := range r.order {
-		if i == 0 && r.busy && other.live { // advanceLocked may be routing it, and then removes the first item
+		if i == 0 && r.busy && other.fromMemory { // advanceLocked may be routing it, and then removes the first item
 			continue
 		}
 
-		isUnsynced := other.publish != nil && !other.live && other.publish.storing
+		isUnsynced := other.publish != nil && !other.fromMemory && other.publish.storing
 		_, isForeignSettled := r.foreign.outcome(other.follows)
 		if isUnsynced || !isForeignSettled {
 			return i

@@ -297,7 +297,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.DedupWindow = u.DedupWindow
 	o.MaxBatchBytes = int(u.BatchSize)
 	o.DataCap = u.DataCap
-	o.SavesSyncs = c.Storage.CommitDelay > 0
+	o.SharesSyncs = c.Storage.CommitDelay > 0
 	o.Descriptors = host.VisitDescriptors
 	o.MaxMessageSize = int(c.Limits.MessageSize)
 	o.MaxUncompressedSize = c.MaxUncompressedSize()

@@ -116,7 +116,7 @@ func wearKeys(medium host.Medium) string {
 	}
 
 	return `  # The least average time between syncs, which wear out an SD card. On a busy site, it also lets the
-  # acknowledgement of an MQTT message wait up to 250ms. Local MQTT subscribers do not wait.
+  # acknowledgement of an MQTT message wait up to 250ms. Local subscribers of QoS 0 and 1 messages do not wait.
   commit_delay: 100ms
 
 mqtt:
