@@ -249,6 +249,65 @@ func TestMessageThatAFullStoreReturnsIsDeliveredOnce(t *testing.T) {
 	b.consume().expect(on)
 }
 
+// keepingStore passes the callbacks of the default log's appends to the test instead, while keeps is set.
+type keepingStore struct {
+	edge.Store
+	keeps *atomic.Bool
+	kept  chan func(edge.Entry, error)
+}
+
+func (s keepingStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	log, err := s.Store.OpenLog(name, reserved)
+	if err != nil || !isDefaultLog(name) {
+		return log, err
+	}
+
+	return keepingLog{log, s}, nil
+}
+
+type keepingLog struct {
+	edge.Log
+	store keepingStore
+}
+
+func (l keepingLog) Append(m edge.Message, done func(edge.Entry, error)) {
+	if l.store.keeps.Load() {
+		l.store.kept <- done
+	} else {
+		l.Log.Append(m, done)
+	}
+}
+
+func TestQoS1StaysBehindAPublishThatAFullStoreReturns(t *testing.T) {
+	var keeps atomic.Bool
+	kept := make(chan func(edge.Entry, error), 2)
+	b, s := startScene(t, V311, func(s *settings) {
+		s.faults = func(store edge.Store) edge.Store { return keepingStore{store, &keeps, kept} }
+	})
+	lamp := s.subscriber("a", 2)
+	c := s.client()
+	first := s.message("a", "first", 2)
+	second := s.message("a", "second", 1)
+
+	keeps.Store(true)
+	admit(c, first)
+	admit(c, second)
+	b.eventually("both appends", func() bool { return len(kept) == 2 })
+	keeps.Store(false)
+
+	// The router gets its turn between the two failures. A publish that stays behind the second one shows that.
+	(<-kept)(edge.Entry{}, edge.ErrStoreFull)
+	b.eventually("the first publish to be held", func() bool { return b.server.Stats().Held == 1 })
+	if b.settings.mqtt.SharesSyncs {
+		marker := s.message("a", "marker", 0)
+		admit(c, marker)
+		s.receive(lamp, marker)
+	}
+
+	(<-kept)(edge.Entry{}, edge.ErrStoreFull)
+	s.receiveOnly(lamp, first, second)
+}
+
 func TestQoS1StaysBehindTheBacklogOfAStall(t *testing.T) {
 	var hasSpace atomic.Bool
 	var stallEnds sync.Once
