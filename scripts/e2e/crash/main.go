@@ -6,6 +6,8 @@
 //   - unacknowledged messages are redelivered, and those with a confirmed acknowledgement are not;
 //   - transactions are atomic.
 //
+// Half of the rounds have a commit delay.
+//
 // A kill does not lose the page cache. The power cut tests of package boltstore cover the loss of
 // unsynced data.
 package main
@@ -100,6 +102,8 @@ func (b *broker) check(j *journal) error {
 
 // runRound starts the broker, verifies it, applies load for the given time and kills it.
 func runRound(b *broker, j *journal, rnd *rand.Rand, round int, uptime time.Duration) error {
+	b.sdCard = round/2%2 == 1 // a start follows a kill with the same setting, or with the other one
+
 	begin := time.Now()
 	if err := b.start(); err != nil {
 		return err
@@ -140,6 +144,7 @@ func runRound(b *broker, j *journal, rnd *rand.Rand, round int, uptime time.Dura
 // broker is the process under test, across restarts.
 type broker struct {
 	bin, dir string
+	sdCard   bool
 	process  *harness.Process
 }
 
@@ -148,6 +153,7 @@ func (b *broker) start() (err error) {
 		Command: []string{b.bin},
 		Dir:     b.dir,
 		Args:    harness.Set("topics.deduplication=true", "topics.transactions=true"),
+		SDCard:  b.sdCard,
 	})
 
 	return err

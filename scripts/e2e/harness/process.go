@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 )
 
@@ -22,9 +23,30 @@ type Config struct {
 	Env     []string // added to the environment
 	Dir     string   // the data directory
 	Args    []string // more arguments of "wayside serve"
+	SDCard  bool     // adds the settings that "wayside init" writes on an SD card, including a commit delay
 
 	// The listen addresses as host:port. Empty selects a free loopback port.
 	Addr, AdminAddr string
+}
+
+// CommandLine returns the program and all its arguments. The addresses must be set.
+func (c Config) CommandLine() []string {
+	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
+	if c.SDCard {
+		serve = append(serve, Set("storage.commit_delay=100ms", "mqtt.qos0_sync_interval=1s")...)
+	}
+
+	return slices.Concat(c.Command, serve, c.Args)
+}
+
+// BothWays runs test in two parallel subtests, for both values of Config.SDCard.
+func BothWays(t *testing.T, test func(t *testing.T, sdCard bool)) {
+	for name, sdCard := range map[string]bool{"no commit delay": false, "commit delay": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, sdCard)
+		})
+	}
 }
 
 // Set returns the flags that override the given "key=value" settings.
@@ -61,8 +83,7 @@ func Start(c Config) (*Process, error) {
 		Config:   c,
 		exited:   make(chan struct{}),
 	}
-	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
-	p.cmd = exec.Command(c.Command[0], slices.Concat(c.Command[1:], serve, c.Args)...)
+	p.cmd = exec.Command(c.Command[0], c.CommandLine()[1:]...)
 	p.cmd.Env = append(os.Environ(), c.Env...)
 	p.cmd.Stdout = &p.output
 	p.cmd.Stderr = &p.output

@@ -21,7 +21,7 @@ import (
 
 // The broker is killed or loses power while the queue of an mqtt route is compressed, and while it drains. Each round
 // is one outage and its drain. Pulsar must get every reading once, in order and unchanged, apart from those in gap
-// records and the counted repeats of a restore.
+// records and the counted repeats of a restore. Each kind of round has a commit delay every other time.
 func TestBuiltCompressedQueueSurvivesCrashes(t *testing.T) {
 	s := startQueueSite(t)
 	rounds := []func(){s.editRound, s.wrongClockRound, s.overflowRound, s.restoreRound}
@@ -34,6 +34,7 @@ func TestBuiltCompressedQueueSurvivesCrashes(t *testing.T) {
 
 	for ; s.round < len(rounds) || s.kills+s.powerCuts < wantCrashes; s.round++ {
 		s.roundStart = len(s.sensor.readings)
+		s.sdCard = (s.round+s.round/len(rounds)+int(harness.Seed(t)%2))%2 == 0
 		s.setLink(wiretest.Reset, 0)
 		s.restart() // which saves the progress of the last drain, so that the backlog is known exactly
 		rounds[s.round%len(rounds)]()
@@ -79,6 +80,7 @@ type queueSite struct {
 	data, configFile, bootIDFile, traceFile string
 	disk                                    *disktest.Disk // nil unless the broker's writes are recorded
 
+	sdCard       bool // see harness.Config
 	quota        string
 	routeOptions string
 	filters      []string // they select all of normalLevel
@@ -323,6 +325,7 @@ func (s *queueSite) start(isRecorded bool) {
 
 	config := s.clock.Config(s.data, "-c", s.configFile, "--set", frequentChecks)
 	config.Command = slices.Concat(wrapper, config.Command)
+	config.SDCard = s.sdCard
 	s.broker = harness.StartBrokerWith(s.t, config)
 }
 
