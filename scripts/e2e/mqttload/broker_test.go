@@ -2,6 +2,7 @@ package mqttload
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,15 +31,23 @@ type broker struct {
 // startBroker starts a broker on dir. wrapper is a command prefix.
 func startBroker(t *testing.T, dir string, wrapper []string, settings ...string) *broker {
 	t.Helper()
+	return startBrokerWith(t, harness.Config{Command: wrapper, Dir: dir, Args: harness.Set(settings...)})
+}
+
+// startBrokerWith adds the binary and an MQTT listener to c, and starts the broker.
+func startBrokerWith(t *testing.T, c harness.Config) *broker {
+	t.Helper()
 	b := &broker{t: t, mqtt: harness.FreeAddr()}
-	b.Broker = harness.StartBrokerWith(t, harness.Config{
-		Command: append(wrapper, harness.Env(t, "WAYSIDE_BINARY")),
-		Dir:     dir,
-		Args:    harness.Set(append(settings, "listen.mqtt="+b.mqtt)...),
-	})
+	c.Command = slices.Concat(c.Command, []string{harness.Env(t, "WAYSIDE_BINARY")})
+	c.Args = slices.Concat(c.Args, harness.Set("listen.mqtt="+b.mqtt))
+	b.Broker = harness.StartBrokerWith(t, c)
 
 	return b
 }
+
+// hasCommitDelay reports whether a round of a series of kills has the settings for an SD card. A start then follows a
+// kill with the same settings, or with the other ones.
+func hasCommitDelay(round int) bool { return round/2%2 == 0 }
 
 // restart starts the broker again, on the same data and addresses.
 func (b *broker) restart() {
@@ -100,8 +109,10 @@ type tally struct{ arrived, lost, duplicated, reordered int }
 
 // A promise describes what must arrive of one stream.
 type promise struct {
-	count   int  // messages 0 to count-1, in order
-	repeats bool // QoS 1: a publisher's retransmission may arrive too
+	count     int          // messages 0 to count-1, in order
+	abandoned map[int]bool // their publisher has no acknowledgement, so they need not arrive
+	qos1      bool         // an MQTT subscriber may get a message again
+	repeats   bool         // any receiver may, because the publisher retransmits with QoS 1
 }
 
 // checkStreams fails the test if a promised message is missing, or if any message arrived twice or
@@ -122,9 +133,7 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 	next := map[string]int{}
 	for _, payload := range payloads {
 		var m message
-		if _, err := fmt.Sscan(payload, &m.stream, &m.n); err != nil {
-			t.Fatalf("%s: payload %.40q: %v", receiver, payload, err)
-		}
+		m.stream, m.n = parseNumbered(t, payload)
 
 		switch {
 		case m.stream == "marker", seen[m] && want[m.stream].repeats:
@@ -142,7 +151,7 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 
 	for stream, p := range want {
 		for n := range p.count {
-			if m := (message{stream, n}); !seen[m] {
+			if m := (message{stream, n}); !seen[m] && !p.abandoned[n] {
 				problem(&sum.lost, "%v is lost", m)
 			}
 		}

@@ -23,9 +23,10 @@ const endOfTest = "end 0"
 // devices is the number of clients that connect with a will before each kill.
 const devices = 4
 
-// Through kills and link cuts, every QoS 2 message and every will arrives once and in order at MQTT
-// subscribers, at a Pulsar consumer and in the cloud. Commands from the cloud wait for an absent
-// device, and no device appears to be online after a restart.
+// Through kills and link cuts, every acknowledged message and every will arrives once and in order at MQTT
+// subscribers, at a Pulsar consumer and in the cloud. Only a delivery with QoS 1 may be repeated. Commands from the
+// cloud wait for an absent device, and no device appears to be online after a restart. Half of the rounds have a
+// commit delay.
 func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	kills := size(5, 200)
 	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
@@ -37,28 +38,29 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	harness.NewConsumer(t, cloud, name+"-commands", "wayside."+name).Close()
 	commands := harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: name + "-commands"})
 
-	b := startBroker(t, t.TempDir(), nil, "edge.id="+name, "uplink.url=pulsar://"+cloudLink.Addr(),
+	settings := harness.Set("edge.id="+name, "uplink.url=pulsar://"+cloudLink.Addr(),
 		`uplink.routes=[{from: mqtt, to: "{edge}"}]`,
 		fmt.Sprintf("uplink.downlinks=[{from: %s-commands, to: mqtt}]", name))
+	b := startBrokerWith(t, harness.Config{Dir: t.TempDir(), Args: settings, SDCard: hasCommitDelay(0)})
 	mqttLink, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.mqtt, Raw: true})
 	harness.Must(t, err)
 	t.Cleanup(func() { mqttLink.Close() })
 	local := consume(t, b.Client(), "mqtt")
 	b.createSession("pump", "command/pump", 2)
-	var publishers, subscribers []*session
-	for i, v := range []mqtttest.Version{mqtttest.V311, mqtttest.V5} {
-		s := newSession(fmt.Sprint("subscriber-", i), v)
-		b.createSession(s.connect.ClientID, "#", 2)
-		s.established = true
-		s.keepConnected(t, mqttLink.Addr())
-		subscribers = append(subscribers, s)
-	}
+	subs := newSubscribers()
+	subs.create(b)
+	subs.keepConnected(t, mqttLink.Addr())
+
+	sensor := newSensor()
+	publishers := []*session{sensor}
 
 	for i, v := range []mqtttest.Version{mqtttest.V31, mqtttest.V311, mqtttest.V5, mqtttest.V5} {
-		s := newPublisher(fmt.Sprint("publisher-", i), v, 2, 40)
+		publishers = append(publishers, newPublisher(fmt.Sprint("publisher-", i), v, 2, 40))
+	}
+
+	for _, s := range publishers {
 		s.pause = 3 * time.Millisecond
 		s.keepConnected(t, mqttLink.Addr())
-		publishers = append(publishers, s)
 	}
 
 	cuts := 0
@@ -83,6 +85,7 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 		sleepUpTo(rng, 5*time.Millisecond)
 		b.Kill()
 		b.checkLog()
+		b.Config.SDCard = hasCommitDelay(round + 1)
 		if round%4 == 3 {
 			b.killDuringStart(rng)
 			interrupted++
@@ -90,6 +93,7 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 
 		b.restart()
 		b.checkDevicesOffline(round)
+		sensor.checkRetained(b)
 
 		for _, c := range online {
 			c.Close()
@@ -107,9 +111,8 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	}
 
 	for _, s := range publishers {
-		want[s.connect.ClientID] = promise{count: s.stopPublishing()}
-		s.awaitPublished(t)
-		s.checkRetained(t, b.retained("load/#"))
+		want[s.connect.ClientID] = s.finishPublishing(t)
+		s.checkRetained(b)
 	}
 
 	pump := newSession("pump", mqtttest.V311)
@@ -123,11 +126,7 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	t.Logf("cloud: %+v", checkStreams(t, "cloud", inCloud(), want))
 	maps.Copy(want, wantCommands)
 	t.Logf("Pulsar consumer: %+v", checkStreams(t, "Pulsar consumer", local(), want))
-
-	for _, s := range subscribers {
-		t.Logf("%s: %+v", s.connect.ClientID, checkStreams(t, s.connect.ClientID, s.awaitLast(t, endOfTest), want))
-	}
-
+	subs.check(b, want)
 	b.checkLog()
 }
 
@@ -144,9 +143,8 @@ func cut(t *testing.T, rng *rand.Rand, link *wiretest.Proxy) {
 
 // killDuringStart starts the broker and kills it at about the time of its recovery.
 func (b *broker) killDuringStart(rng *rand.Rand) {
-	c := b.Config
-	cmd := exec.Command(c.Command[0],
-		append([]string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr}, c.Args...)...)
+	line := b.Config.CommandLine()
+	cmd := exec.Command(line[0], line[1:]...)
 	harness.Must(b.t, cmd.Start())
 	sleepUpTo(rng, 150*time.Millisecond)
 	cmd.Process.Kill()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,13 +23,14 @@ import (
 // smallStore makes the recording small, and the store's checkpoints frequent.
 func smallStore() []string { return []string{"storage.quota=64MiB", "storage.segment_size=1MiB"} }
 
-// record runs a broker on dir under strace while load runs, and returns its disk and network activity.
-func record(t *testing.T, dir string, load func(*broker)) []disktest.Event {
+// record runs a broker under strace while load runs, and returns its disk and network activity.
+func record(t *testing.T, c harness.Config, load func(*broker)) []disktest.Event {
 	log := filepath.Join(t.TempDir(), "strace")
-	b := startBroker(t, dir, disktest.Strace(log), smallStore()...)
+	c.Command = disktest.Strace(log)
+	b := startBrokerWith(t, c)
 	load(b)
 	b.Stop()
-	events, err := disktest.Parse(dir, log)
+	events, err := disktest.Parse(c.Dir, log)
 	harness.Must(t, err)
 
 	return events
@@ -48,10 +50,15 @@ func decode(data []byte, v mqtttest.Version) (packets []packet) {
 
 // The broker starts to write PUBACK or PUBREC only after a sync of the message has returned.
 func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
+	harness.BothWays(t, testAcknowledgementsFollowTheSync)
+}
+
+func testAcknowledgementsFollowTheSync(t *testing.T, sdCard bool) {
 	const messages, burst = 100, 5
 	payload := func(id uint16) string { return fmt.Sprintf("<message %d>", id) }
 	var clients []string
-	events := record(t, t.TempDir(), func(b *broker) {
+	config := harness.Config{Dir: t.TempDir(), Args: harness.Set(smallStore()...), SDCard: sdCard}
+	events := record(t, config, func(b *broker) {
 		for _, id := range []string{"", "persistent"} {
 			c := b.connect(id)
 			first := len(clients)*messages + 1
@@ -99,14 +106,15 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 
 // A site holds the clients of the power cut test.
 type site struct {
-	subscriber *session
-	publishers []*session
-	devices    []*session // each subscribes, announces itself and has a will
+	subscribers *subscribers
+	sensor      *session
+	publishers  []*session // the sensor is the first
+	devices     []*session // each subscribes, announces itself and has a will
 }
 
 func newSite() *site {
-	s := &site{subscriber: newSession("subscriber", mqtttest.V5)}
-	s.subscriber.established = true
+	s := &site{subscribers: newSubscribers(), sensor: newSensor()}
+	s.publishers = []*session{s.sensor}
 	for i, qos := range []byte{1, 2, 2} {
 		p := newPublisher(fmt.Sprint("publisher-", i), mqtttest.V311, qos, 700)
 		p.limit = size(100, 1000)
@@ -128,20 +136,31 @@ func newSite() *site {
 }
 
 func (s *site) sessions() []*session {
-	return slices.Concat([]*session{s.subscriber}, s.publishers, s.devices)
+	return slices.Concat(s.subscribers.present, s.publishers, []*session{s.subscribers.stalled}, s.devices)
 }
 
 // run connects each client once and waits until all messages are published. Devices arrive one after
-// the other, and every other one loses its connection. It returns the clients' addresses, in the
-// order of sessions.
-func (s *site) run(t *testing.T, b *broker) (addrs []string) {
+// the other, and every other one loses its connection. With a commit delay, the sensor is at first the
+// only publisher. It returns the clients' addresses, by client ID.
+func (s *site) run(t *testing.T, b *broker, noiseMiB int) map[string]string {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 
+	addrs := map[string]string{}
 	for i, client := range s.sessions() {
 		conn := mqtttest.Open(t, b.mqtt, client.version).Conn
-		addrs = append(addrs, conn.LocalAddr().String())
+		conn.Timeout = 0 // the stalled subscriber gets nothing for long
+		addrs[client.connect.ClientID] = conn.LocalAddr().String()
 		running.Go(func() { client.serve(conn, math.MaxInt) }) // the replay reports violations
+		if client == s.sensor && b.Config.SDCard {
+			b.awaitSharedSyncs(client)
+			client.awaitAcknowledgements(t, size(40, 200))
+		}
+
+		if client == s.subscribers.stalled { // all publishers are running
+			b.publishNoise(noiseMiB)
+		}
+
 		if client.connect.Will != nil {
 			client.awaitPublished(t)
 			if time.Sleep(time.Duration(size(50, 150)) * time.Millisecond); i%2 == 0 {
@@ -150,9 +169,11 @@ func (s *site) run(t *testing.T, b *broker) (addrs []string) {
 		}
 	}
 
-	for _, p := range s.publishers {
+	for _, p := range s.publishers[1:] {
 		p.awaitPublished(t)
 	}
+
+	s.sensor.finishPublishing(t)
 
 	return addrs
 }
@@ -163,20 +184,66 @@ const serverShuttingDown = 0x8b
 // The broker runs under strace, and power cuts are simulated at many points of the recording. For
 // each, the clients are put into the state that the broker's output until then implies, and continue
 // with a broker that starts on what the cut has left. Sessions, subscriptions, messages, retained
-// messages and wills must be as acknowledged.
+// messages and wills must be as acknowledged. The cloud is offline until after the cut.
 func TestBuiltPowerCut(t *testing.T) {
-	var addrs []string
-	dir := t.TempDir()
-	events := record(t, dir, func(b *broker) {
-		b.createSession("subscriber", "#", 2)
-		b.createSession("absent", "#", 2)
-		addrs = newSite().run(t, b)
+	t.Parallel()
+	harness.BothWays(t, func(t *testing.T, sdCard bool) {
+		config := harness.Config{Dir: t.TempDir(), Args: harness.Set(smallStore()...), SDCard: sdCard}
+		testPowerCuts(t, config, size(12, 300), 0)
 	})
-	disk := disktest.NewDisk()
+}
+
+// This is TestBuiltPowerCut with a commit delay and the default sizes, after the journal has begun to reuse its
+// segments.
+func TestBuiltPowerCutWithTheDefaultJournal(t *testing.T) {
+	if !harness.Full() {
+		t.Skip("each cut writes the whole journal; run scripts/e2e/mqttload/run faults")
+	}
+
+	const journalMiB, segmentMiB = 160, 16
+	config := harness.Config{Dir: t.TempDir(), SDCard: true}
+	b := startBrokerWith(t, config)
+	b.publishNoise(journalMiB + 4*segmentMiB)
+	b.Stop()
+
+	segments, _ := filepath.Glob(filepath.Join(config.Dir, "journal-*")) // the pattern is valid
+	if len(segments) < journalMiB/segmentMiB {
+		t.Fatalf("the journal has only the segments %v", segments)
+	}
+
+	testPowerCuts(t, config, 60, 2*segmentMiB)
+}
+
+// publishNoise stores data that cannot be compressed, in a topic that no MQTT client or route reads.
+func (b *broker) publishNoise(mebibytes int) {
+	frame := make([]byte, 64<<10)
+	random := rand.NewChaCha8([32]byte{})
+	for range mebibytes << 20 / len(frame) {
+		random.Read(frame)
+		b.Request(b.t, http.MethodPost, "/publish/noise", string(frame))
+	}
+}
+
+// testPowerCuts records a site with noiseMiB of other messages, and checks count cuts.
+func testPowerCuts(t *testing.T, config harness.Config, count, noiseMiB int) {
+	disk, err := disktest.LoadDisk(config.Dir)
+	harness.Must(t, err)
+
+	cloudAddr := harness.FreeAddr()
+	config.Args = append(config.Args, routeAllTo(cloudAddr)...)
+	var addrs map[string]string
+	events := record(t, config, func(b *broker) {
+		s := newSite()
+		s.subscribers.create(b)
+		addrs = s.run(t, b, noiseMiB)
+	})
+
+	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
+	cuts := cutPoints(rng, events, addrs, config.SDCard, count)
 	next := 0
 	sent := map[string][]byte{}
-	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
-	cuts := cutPoints(rng, events, addrs, size(8, 300))
+	taken := 0
+
 	for _, cut := range cuts {
 		for ; next < cut; next++ {
 			ev := events[next]
@@ -187,20 +254,14 @@ func TestBuiltPowerCut(t *testing.T) {
 
 		passed := t.Run(fmt.Sprint("event ", cut), func(t *testing.T) {
 			s := newSite()
-			for i, client := range s.sessions() {
-				for _, p := range decode(sent[addrs[i]], client.version) {
-					if p.Type == mqtttest.DISCONNECT && p.Reason == serverShuttingDown {
-						continue // the cut falls into the shutdown that ended the recording
-					}
-
-					_, err := client.handle(p)
-					harness.Must(t, err)
-				}
+			for _, client := range s.sessions() {
+				client.replay(t, sent[addrs[client.connect.ClientID]])
 			}
 
-			clearStore(t, dir)
-			harness.Must(t, disk.Cut(rng, dir))
-			s.verify(t, startBroker(t, dir, nil, smallStore()...))
+			clearStore(t, config.Dir)
+			harness.Must(t, disk.Cut(rng, config.Dir))
+			inCloud := startCloud(t, cloudAddr)
+			taken += s.verify(t, startBrokerWith(t, config), inCloud)
 		})
 		if !passed {
 			return
@@ -208,6 +269,19 @@ func TestBuiltPowerCut(t *testing.T) {
 	}
 
 	t.Logf("%d cuts in %d events", len(cuts), len(events))
+	checkTaken(t, config.SDCard, taken)
+}
+
+// replay puts a new session into the state that the broker's output implies.
+func (s *session) replay(t *testing.T, output []byte) {
+	for _, p := range decode(output, s.version) {
+		if p.Type == mqtttest.DISCONNECT && p.Reason == serverShuttingDown {
+			continue // the cut falls into the shutdown that ended the recording
+		}
+
+		_, err := s.handle(p)
+		harness.Must(t, err)
+	}
 }
 
 // clearStore deletes the files in dir, except the one by whose creation time the store would recognize
@@ -223,24 +297,34 @@ func clearStore(t *testing.T, dir string) {
 	}
 }
 
-// cutPoints returns n sorted event indexes, all after the first client has connected. A third each
-// fall right after a packet to a device, right after a packet to any client, and right after a write.
-func cutPoints(rng *rand.Rand, events []disktest.Event, addrs []string, n int) (cuts []int) {
-	firstDevice := 1 + len(newSite().publishers)
+// cutPoints returns n sorted event indexes, all after the first client has connected. Equal numbers fall right after a
+// packet to a device, right after a packet to any client, and right after a write. With a commit delay, as many fall
+// between a delivery and the write of its message.
+func cutPoints(rng *rand.Rand, events []disktest.Event, addrs map[string]string, sdCard bool, n int) (cuts []int) {
+	clientIDs := map[string]string{}
+	for id, addr := range addrs {
+		clientIDs[addr] = id
+	}
+
 	var toDevices, toClients, writes []int
 	for i, ev := range events {
-		switch client := slices.Index(addrs, ev.Name); {
-		case client >= firstDevice:
+		switch id := clientIDs[ev.Name]; {
+		case strings.HasPrefix(id, "device-"):
 			toDevices = append(toDevices, i+1)
-		case client >= 0:
+		case id != "":
 			toClients = append(toClients, i+1)
 		case ev.Kind == disktest.Write && len(toClients) > 0:
 			writes = append(writes, i+1)
 		}
 	}
 
+	lists := [][]int{toDevices, toClients, writes}
+	if sdCard {
+		lists = append(lists, earlyDeliveries(events, addrs))
+	}
+
 	for i := range n {
-		list := [][]int{toDevices, toClients, writes}[i%3]
+		list := lists[i%len(lists)]
 		cuts = append(cuts, list[rng.IntN(len(list))])
 	}
 
@@ -249,8 +333,33 @@ func cutPoints(rng *rand.Rand, events []disktest.Event, addrs []string, n int) (
 	return cuts
 }
 
-// verify lets the clients finish what they had begun, and checks the results.
-func (s *site) verify(t *testing.T, b *broker) {
+// earlyDeliveries returns the indexes of the events that follow two deliveries to the panel without a write between
+// them, while the sensor is the only publisher. The second message was published after the last write.
+func earlyDeliveries(events []disktest.Event, addrs map[string]string) (indexes []int) {
+	deliveries := 0
+	for i, ev := range events {
+		switch {
+		case ev.Name == addrs["publisher-0"]:
+			return indexes
+		case ev.Kind == disktest.Write:
+			deliveries = 0
+		case ev.Name == addrs[panelID]:
+			if deliveries++; deliveries > 1 {
+				indexes = append(indexes, i+1)
+			}
+		}
+	}
+
+	return indexes
+}
+
+// verify lets the clients finish what they had begun, and checks the results. It returns the result of
+// subscribers.countTaken.
+func (s *site) verify(t *testing.T, b *broker, inCloud func(*broker) []string) (taken int) {
+	for _, p := range s.publishers { // before a retransmission can replace a lost value
+		p.checkRetained(b)
+	}
+
 	want := map[string]promise{}
 	retained := b.retained("status/+")
 	b.connect("").Publish(packet{Topic: "command", Payload: numbered("command", 0, 0), QoS: 1})
@@ -283,24 +392,19 @@ func (s *site) verify(t *testing.T, b *broker) {
 	}
 
 	for _, p := range s.publishers {
-		want[p.connect.ClientID] = promise{count: p.stopPublishing(), repeats: p.message(0).QoS == 1}
+		p.stopPublishing()
 		p.pause = 0
 		p.keepConnected(t, b.mqtt)
-		p.awaitPublished(t)
-	}
-
-	retained = b.retained("load/#")
-	for _, p := range s.publishers {
-		p.checkRetained(t, retained)
+		want[p.connect.ClientID] = p.finishPublishing(t)
+		p.checkRetained(b)
 	}
 
 	b.connect("").Publish(packet{Topic: "end", Payload: endOfTest, QoS: 2})
-	absent := newSession("absent", mqtttest.V311)
-	absent.established = true
-	for _, subscriber := range []*session{s.subscriber, absent} {
-		subscriber.keepConnected(t, b.mqtt)
-		checkStreams(t, subscriber.connect.ClientID, subscriber.awaitLast(t, endOfTest), want)
-	}
-
+	s.subscribers.keepConnected(t, b.mqtt)
+	s.subscribers.check(b, want)
+	stored := inCloud(b)
+	checkStreams(t, "cloud", stored, want)
 	b.checkLog()
+
+	return s.subscribers.countTaken(t, stored, want)
 }

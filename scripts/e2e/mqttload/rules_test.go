@@ -62,7 +62,8 @@ rules:
 `
 
 // Through kills and reloads, each acknowledged reading counts exactly once in the cloud: in one
-// window, in the output of a filter and of a deadband, or as one rejection by each rule.
+// window, in the output of a filter and of a deadband, or as one rejection by each rule. Half of the rounds
+// have a commit delay.
 func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 	kills := size(6, 200)
 	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
@@ -87,8 +88,7 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 		changes++
 	}
 	changeRules()
-	b := &broker{t: t, mqtt: harness.FreeAddr()}
-	b.Broker = harness.StartBroker(t, t.TempDir(), append(harness.Set("listen.mqtt="+b.mqtt), "-c", config)...)
+	b := startBrokerWith(t, harness.Config{Dir: t.TempDir(), Args: []string{"-c", config}, SDCard: hasCommitDelay(0)})
 	publishers := map[string]func() int{
 		"pulsar": b.publishReadings("pulsar"),
 		"mqtt3":  b.publishMQTTReadings("mqtt3", mqtttest.V311),
@@ -105,6 +105,7 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 
 		b.Kill()
 		b.checkLog()
+		b.Config.SDCard = hasCommitDelay(round + 1)
 		if round%5 == 2 {
 			changeRules()
 		}

@@ -31,17 +31,25 @@ type session struct {
 	filter  string             // subscribed to with QoS 2, unless empty
 	message func(n int) packet // the messages to publish
 	pause   time.Duration      // after each published message
+	forgets bool               // it abandons the messages in flight when it reconnects, instead of retransmitting them
+	maxQoS  byte               // of its subscription, if it is one of subscribers
+
+	expectsRefusals bool // the store fails at times, so the broker may refuse or end a connection
 
 	mu          sync.Mutex
 	established bool // CONNACK has arrived
 	subscribed  bool
+	stalled     bool            // it receives messages, but acknowledges none
+	abandoned   map[int]bool    // the numbers of the messages that it has given up; see forgets
 	next, limit int             // the next message to publish, and the first not to
 	inflight    []outgoing      // in the order of publication
 	unreleased  map[uint16]bool // QoS 2 messages that were received, until PUBREL
 	received    []string        // payloads
+	receivedAt  []time.Time
 }
 
 type outgoing struct {
+	n        int
 	publish  packet
 	released bool // PUBREC has arrived
 }
@@ -53,7 +61,7 @@ func newSession(id string, v mqtttest.Version) *session {
 		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400), mqtttest.ReceiveMaximum.Int(50)},
 	}
 
-	return &session{version: v, connect: connect, unreleased: map[uint16]bool{}}
+	return &session{version: v, connect: connect, abandoned: map[int]bool{}, unreleased: map[uint16]bool{}}
 }
 
 // newPublisher returns a session that publishes the stream id without end. The messages are
@@ -73,10 +81,26 @@ func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session
 	return s
 }
 
+// newSensor returns a publisher of 20 messages per second with QoS 1. It does not wait for a PUBACK to send more, so
+// with a commit delay its PUBACKs may wait for a shared sync. It never retransmits, so nothing replaces a message that
+// the broker loses, and any duplicate is the broker's.
+func newSensor() *session {
+	s := newPublisher("sensor", mqtttest.V311, 1, 40)
+	s.pause = 50 * time.Millisecond
+	s.forgets = true
+
+	return s
+}
+
 // handle advances the state by one packet from the broker and returns the packets to send.
 func (s *session) handle(p packet) (out []packet, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	endsConnection := p.Type == mqtttest.CONNACK || p.Type == mqtttest.DISCONNECT
+	if p.Reason != 0 && endsConnection && s.expectsRefusals {
+		return nil, fmt.Errorf("refused with %v", p)
+	}
 
 	if p.Reason != 0 && p.Type != mqtttest.PUBCOMP { // a repeated PUBREL may find no packet identifier
 		return nil, fmt.Errorf("%w: got %v", errViolation, p)
@@ -93,7 +117,9 @@ func (s *session) handle(p packet) (out []packet, err error) {
 	case mqtttest.SUBACK:
 		s.subscribed = true
 	case mqtttest.PUBLISH:
-		out = s.receive(p)
+		if out = s.receive(p); s.stalled {
+			out = nil
+		}
 	case mqtttest.PUBREL:
 		delete(s.unreleased, p.ID)
 		out = []packet{{Type: mqtttest.PUBCOMP, ID: p.ID}}
@@ -116,6 +142,14 @@ func (s *session) handle(p packet) (out []packet, err error) {
 
 // resume returns the packets that follow CONNACK.
 func (s *session) resume() (out []packet) {
+	if s.forgets {
+		for _, o := range s.inflight {
+			s.abandoned[o.n] = true
+		}
+
+		s.inflight = nil
+	}
+
 	for _, o := range s.inflight {
 		p := o.publish
 		if p.Dup = true; o.released {
@@ -139,6 +173,7 @@ func (s *session) resume() (out []packet) {
 func (s *session) receive(p packet) []packet {
 	if p.QoS < 2 || !s.unreleased[p.ID] {
 		s.received = append(s.received, p.Payload)
+		s.receivedAt = append(s.receivedAt, time.Now())
 	}
 
 	switch p.QoS {
@@ -159,8 +194,8 @@ func (s *session) fillWindow() (out []packet) {
 			p := s.message(s.next)
 			p.Type = mqtttest.PUBLISH
 			p.ID = id
-			s.next = s.next + 1
-			s.inflight = append(s.inflight, outgoing{publish: p})
+			s.inflight = append(s.inflight, outgoing{n: s.next, publish: p})
+			s.next++
 			out = append(out, p)
 		}
 	}
@@ -273,6 +308,52 @@ func (s *session) awaitPublished(t *testing.T) {
 	s.await(t, "acknowledgements", func() bool { return s.established && s.next == s.limit && len(s.inflight) == 0 })
 }
 
+// finishPublishing ends the stream of a connected publisher, and returns what must arrive of it.
+func (s *session) finishPublishing(t *testing.T) promise {
+	t.Helper()
+	count := s.stopPublishing()
+	s.awaitPublished(t)
+	qos1 := s.message(0).QoS == 1
+
+	return promise{count: count, abandoned: s.abandoned, qos1: qos1, repeats: qos1 && !s.forgets}
+}
+
+// acknowledged returns the numbers of the messages for which PUBACK or PUBREC has arrived, in ascending order.
+func (s *session) acknowledged() (numbers []int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for n := range s.next {
+		isPending := func(o outgoing) bool { return o.n == n && !o.released }
+		if !s.abandoned[n] && !slices.ContainsFunc(s.inflight, isPending) {
+			numbers = append(numbers, n)
+		}
+	}
+
+	return numbers
+}
+
+// awaitAcknowledgements waits until n more messages are acknowledged.
+func (s *session) awaitAcknowledgements(t *testing.T, n int) {
+	t.Helper()
+	want := len(s.acknowledged()) + n
+	harness.Eventually(t, s.connect.ClientID+": acknowledgements", func() bool { return len(s.acknowledged()) >= want })
+}
+
+// awaitSharedSyncs waits until the PUBACKs of the connected sensor wait for a shared sync, which takes more than 10
+// seconds. The broker must have a commit delay, no other publisher and no stalled subscriber, whose copies are synced
+// at once.
+func (b *broker) awaitSharedSyncs(sensor *session) {
+	b.t.Helper()
+	const messages, syncs = 20, "wayside_store_syncs_total"
+	harness.Eventually(b.t, "PUBACKs to share syncs", func() bool {
+		before := b.Metric(syncs)
+		sensor.awaitAcknowledgements(b.t, messages)
+
+		return b.Metric(syncs)-before < messages/2
+	})
+}
+
 // awaitLast waits until the latest message begins with prefix, and returns all payloads.
 func (s *session) awaitLast(t *testing.T, prefix string) (payloads []string) {
 	t.Helper()
@@ -284,13 +365,22 @@ func (s *session) awaitLast(t *testing.T, prefix string) (payloads []string) {
 	return payloads
 }
 
-// checkRetained checks that each of a publisher's topics retains its last message.
-func (s *session) checkRetained(t *testing.T, retained map[string]string) {
-	t.Helper()
+// checkRetained checks that each of a publisher's topics retains its last acknowledged message, or a later one that it
+// has published there. The publisher may be running.
+func (s *session) checkRetained(b *broker) {
+	b.t.Helper()
+	least := map[string]int{}
+	for _, n := range s.acknowledged() {
+		least[s.message(n).Topic] = n
+	}
 
-	for n := max(0, s.limit-10); n < s.limit; n++ {
-		if p := s.message(n); retained[p.Topic] != p.Payload {
-			t.Errorf("%s retains %.20q, want %.20q", p.Topic, retained[p.Topic], p.Payload)
+	retained := b.retained("load/" + s.connect.ClientID + "/#")
+	for topic, want := range least {
+		var stream string
+		var n int
+		_, err := fmt.Sscan(retained[topic], &stream, &n)
+		if p := s.message(n); err != nil || n < want || p.Topic != topic || p.Payload != retained[topic] {
+			b.t.Errorf("%s retains %.20q, although message %d is acknowledged", topic, retained[topic], want)
 		}
 	}
 }
