@@ -92,14 +92,16 @@ func TestBuiltDeliveryWaitsForNoOtherSyncThanItsOwn(t *testing.T) {
 	button := s.connect()
 
 	panel := s.subscribe("panel", "home/#")
-	harness.Eventually(t, "QoS 0 to overtake an unsynced message of another client and topic", func() bool {
-		sensor.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 1, Topic: "home/lamp", Payload: "on"})
+	harness.Eventually(t, "QoS 0 to overtake unsynced QoS 2 of another client and topic", func() bool {
+		sensor.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 2, Topic: "home/lamp", Payload: "on"})
 		sensor.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
-		sensor.Next() // PINGRESP or PUBACK: the broker has read the message
+		sensor.Next() // PINGRESP or PUBREC: the broker has read the message
 
 		button.Publish(mqtttest.Packet{Topic: "home/bell", Payload: "ring"})
 		button.Publish(mqtttest.Packet{Topic: "home/lamp", Payload: "off"})
 		sensor.Next()
+		sensor.Send(mqtttest.Packet{Type: mqtttest.PUBREL, ID: 1})
+		sensor.Expect(mqtttest.PUBCOMP)
 
 		got := bodies(panel.take(3))
 		want(t, "the last message", got[2], "off")
@@ -109,7 +111,17 @@ func TestBuiltDeliveryWaitsForNoOtherSyncThanItsOwn(t *testing.T) {
 
 	relay := mqtttest.Connect(t, s.addr, mqtttest.V311, mqtttest.Packet{ClientID: "relay"})
 	relay.Subscribe("relay", 1)
-	harness.Eventually(t, "a delivery after one sync", func() bool {
+	harness.Eventually(t, "a delivery with QoS 1 before its PUBACK", func() bool {
+		sensor.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 1, Topic: "relay"})
+		relay.Receive()
+		sensor.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
+		first := sensor.Next()
+		sensor.Next()
+
+		return first.Type == mqtttest.PINGRESP
+	})
+
+	harness.Eventually(t, "a delivery and a PUBACK after one sync", func() bool {
 		before := s.wayside.Metric("wayside_store_syncs_total")
 		button.Publish(mqtttest.Packet{Topic: "relay", QoS: 1})
 		relay.Receive()
