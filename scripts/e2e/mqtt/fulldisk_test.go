@@ -47,7 +47,8 @@ type heatedSite struct {
 	*site
 
 	relay    *connection
-	pictures int // in each round; 20 make a megabyte
+	panels   *panels // they subscribe to the temperatures
+	pictures int     // in each round; 20 make a megabyte
 	rounds   int
 	sent     []string // the routed messages, in the form of site.arrived
 }
@@ -63,13 +64,14 @@ func (s *heatedSite) heat(rounds int) {
 		}
 
 		temperature := fmt.Sprintf("%d.%d", []int{40, 95}[s.rounds%2], s.rounds)
-		messages = append(messages, text("home/boiler/temperature", temperature, 1))
+		messages = append(messages, retained("home/boiler/temperature", temperature, 1))
 		for _, m := range messages {
 			s.sent = append(s.sent, m.Topic+"="+string(m.Payload))
 		}
 
 		s.publishAll(messages)
 		awaitPayload(s.relay, []string{"on", "off"}[s.rounds%2])
+		s.panels.expect(temperature)
 		s.rounds++
 	}
 }
@@ -103,7 +105,10 @@ func (s *heatedSite) wantLossesInGapRecords() {
 
 func TestBuiltLogsThatFillTheDiskDoNotStopLocalControl(t *testing.T) {
 	t.Parallel()
+	harness.BothWays(t, testLogsThatFillTheDisk)
+}
 
+func testLogsThatFillTheDisk(t *testing.T, sdCard bool) {
 	// The full run has the sizes of a card of 2 GB. The short run has a quarter of each.
 	scale := 4
 	if harness.Full() {
@@ -114,12 +119,13 @@ func TestBuiltLogsThatFillTheDiskDoNotStopLocalControl(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			storage := fmt.Sprintf("storage: {quota: %dMiB, when_full: drop-oldest}", 224/scale)
-			s := &heatedSite{site: startSite(t, controlledSite+storage), pictures: 20}
+			s := &heatedSite{site: startSiteOn(t, sdCard, controlledSite+storage), pictures: 20}
 			s.stop(syscall.SIGTERM)
 			s.dir = harness.SmallDisk(t, 1900/scale)
 			s.start()
 			s.run("uplink", "pause")
 			s.relay = s.subscribe("relay", "cmnd/#")
+			s.panels = s.addPanels("home/boiler/temperature")
 
 			backlogMB := 75 / scale
 			s.heat(backlogMB - len(freeMiB))
@@ -137,6 +143,8 @@ func TestBuiltLogsThatFillTheDiskDoNotStopLocalControl(t *testing.T) {
 				s.stop(signal)
 				s.start()
 				s.relay = s.subscribe("relay", "cmnd/#")
+				s.panels.reconnect()
+				s.panels.wantLastRetained()
 				s.heat(backlogMB)
 			}
 
@@ -159,6 +167,7 @@ func TestBuiltLogsThatFillTheDiskDoNotStopLocalControl(t *testing.T) {
 			want(t, "whether drops are counted", s.wayside.MetricSum("wayside_dropped_messages_total") > 0, true)
 			want(t, "the rule's losses", problemOf(t, s.wayside, "rule_input_lost"), "")
 			s.wantLossesInGapRecords()
+			s.panels.checkAll()
 		})
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 
@@ -63,7 +64,10 @@ func proposedWhenFull(t *testing.T) string {
 
 func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 	t.Parallel()
+	harness.BothWays(t, testFullStoreKeepsTheSiteRunning)
+}
 
+func testFullStoreKeepsTheSiteRunning(t *testing.T, sdCard bool) {
 	for name, c := range map[string]struct {
 		whenFull                         string
 		quotaMiB, loweredMiB, pictureKiB int
@@ -78,7 +82,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 			config := func(quotaMiB int) string {
 				return fmt.Sprintf("%sstorage: {quota: %dMiB, when_full: %s}", controlledSite, quotaMiB, c.whenFull)
 			}
-			s := startSite(t, config(c.quotaMiB))
+			s := startSiteOn(t, sdCard, config(c.quotaMiB))
 			s.run("uplink", "pause")
 
 			// The oldest messages are an alarm, and a command for an absent valve.
@@ -139,6 +143,81 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 			want(t, "the alarms", alarms, sent)
 		})
 	}
+}
+
+func TestBuiltHeldOrRefusedPublishIsNotDelivered(t *testing.T) {
+	t.Parallel()
+
+	for _, whenFull := range []string{"hold", "fail"} {
+		t.Run(whenFull, func(t *testing.T) {
+			t.Parallel()
+			harness.BothWays(t, func(t *testing.T, sdCard bool) { testPublishToAFullStore(t, sdCard, whenFull) })
+		})
+	}
+}
+
+func testPublishToAFullStore(t *testing.T, sdCard bool, whenFull string) {
+	s := startSiteOn(t, sdCard, homeRoute+"\nstorage: {quota: 8MiB, when_full: "+whenFull+"}")
+	s.run("uplink", "pause")
+	panels := s.addPanels("+/state")
+	sensor := s.connect()
+	button := s.connect()
+	camera := s.connect()
+
+	// ping reports whether a successful PUBACK precedes the answer to a ping of the sensor.
+	ping := func() (isAcknowledged bool) {
+		sensor.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
+
+		for p := sensor.Next(); p.Type != mqtttest.PINGRESP; p = sensor.Next() {
+			isAcknowledged = p.Reason == 0
+		}
+
+		return isAcknowledged
+	}
+
+	// tryState publishes with the sensor, and reports whether that is acknowledged before a later, unrouted message.
+	var state string
+	tryState := func(n int) bool {
+		state = fmt.Sprint("state ", n)
+		sensor.Send(
+			mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 1, Retain: true, Topic: "home/state", Payload: state})
+		isAcknowledged := ping() // the broker has now read the message
+
+		press := fmt.Sprint("press ", n)
+		button.Publish(mqtttest.Packet{QoS: 1, Topic: "local/state", Payload: press})
+		if isAcknowledged = ping() || isAcknowledged; isAcknowledged {
+			panels.expect(state)
+		}
+
+		panels.expect(press)
+
+		return isAcknowledged
+	}
+
+	const maxPictures = 400
+	picture := mqtttest.Packet{Type: mqtttest.PUBLISH, QoS: 1, Topic: "home/camera"}
+	picture.Payload = string(pictures(1, 100<<10)[0].Payload)
+	n := 0
+	for ; tryState(n); n++ {
+		if n == maxPictures {
+			t.Fatal("the store does not fill")
+		}
+
+		picture.ID = camera.NextID()
+		camera.Send(picture)
+	}
+
+	wantPayload(t, s.subscribe("late", "home/state"), fmt.Sprint("state ", n-1))
+
+	s.run("uplink", "resume")
+	if whenFull == "hold" {
+		want(t, "the answer to the held publish", sensor.Expect(mqtttest.PUBACK).Reason, 0)
+		panels.expect(state)
+	}
+
+	button.Publish(mqtttest.Packet{QoS: 1, Topic: "local/state", Payload: "last"})
+	panels.expect("last")
+	panels.checkAll()
 }
 
 func TestBuiltHoldNamesTheRulesThatStop(t *testing.T) {
@@ -205,7 +284,11 @@ func fillDisk(t *testing.T, dir string, free int64) {
 
 func TestBuiltShortDiskIsReportedAndLosesNothing(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, homeRoute+"\nstorage: {when_full: drop-oldest}\ntopics: {backlog_check_interval: 100ms}")
+	harness.BothWays(t, testShortDiskIsReportedAndLosesNothing)
+}
+
+func testShortDiskIsReportedAndLosesNothing(t *testing.T, sdCard bool) {
+	s := startSiteOn(t, sdCard, homeRoute+"\nstorage: {when_full: drop-oldest}\ntopics: {backlog_check_interval: 100ms}")
 	s.stop(syscall.SIGTERM)
 	s.dir = harness.SmallDisk(t, 200)
 	s.start()

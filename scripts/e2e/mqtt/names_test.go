@@ -21,9 +21,14 @@ type site struct {
 	link  *wiretest.Proxy
 	kafka string // the address
 	file  string
+
+	sdCard bool // see harness.Config
 }
 
-func startSite(t *testing.T, config string) *site {
+func startSite(t *testing.T, config string) *site { return startSiteOn(t, false, config) }
+
+// startSiteOn is like startSite, with a value for harness.Config.SDCard.
+func startSiteOn(t *testing.T, sdCard bool, config string) *site {
 	cloud := harness.StartBrokerWith(t, harness.Config{
 		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: freeAddr(), AdminAddr: freeAddr(),
 		Args: harness.Set("topics.deduplication=true", "namespaces={public/default: {retention: 1d}}"),
@@ -33,6 +38,7 @@ func startSite(t *testing.T, config string) *site {
 		cloud:  cloud,
 		link:   cloud.Proxy(),
 		kafka:  freeAddr(),
+		sdCard: sdCard,
 	}
 	s.file = s.path("wayside.yaml")
 	s.configure(config)
@@ -54,6 +60,7 @@ func (s *site) start() {
 		Addr:      freeAddr(),
 		AdminAddr: freeAddr(),
 		Args:      []string{"-c", s.file, "--mqtt", s.addr, "--set", "listen.kafka=" + s.kafka},
+		SDCard:    s.sdCard,
 	})
 	s.t.Cleanup(func() { logOnFailure(s.t, wayside, process.Log()) })
 	s.wayside = process
