@@ -37,7 +37,7 @@ const (
 func newStreams(s *site) []*stream {
 	const often, rarely = 100 * time.Millisecond, time.Second
 
-	return append(mqttStreams(s), []*stream{
+	return slices.Concat(mqttStreams(s), qos1Streams(s), []*stream{
 		{
 			name:     "pulsar",
 			interval: often,
@@ -111,7 +111,32 @@ func newStreams(s *site) []*stream {
 		{name: "anonymous", interval: rarely, publish: s.mqttPublisher("", "local/lamp", 1)},
 		{name: "owner", interval: rarely, publish: s.owner()},
 		{name: "dashboard", interval: rarely, publish: s.dashboard()},
-	}...)
+	})
+}
+
+func qos1Names() []string { return []string{"site/lamp", "site/blind", "site/display", "site/room"} }
+
+// qos1Streams returns streams of retained messages with QoS 1, which a commit delay delivers before their sync. The
+// persistent subscribers are present, absent and stalled. The last publisher is one whose PUBACKs may wait for a shared
+// sync, because its connection grows old and it pauses for more than 2 seconds.
+func qos1Streams(s *site) (all []*stream) {
+	for i, name := range qos1Names() {
+		all = append(all, &stream{
+			name:     name,
+			interval: 200 * time.Millisecond,
+			publish:  s.mqttPublisherOf("mqtt", mqtttest.Packet{Topic: name, QoS: 1, Retain: true}),
+			local:    s.mqttSubscriber("mqtt", fmt.Sprint("qos1-", i), name),
+			retains:  true,
+		})
+	}
+
+	all[1].absent = true
+	all[2].absent = true
+	all[2].stalls = true
+	all[3].steady = true
+	all[3].interval = 2100 * time.Millisecond
+
+	return all
 }
 
 func same(name string) func() string { return func() string { return name } }
@@ -292,18 +317,20 @@ func isRefusal(p mqtttest.Packet) bool {
 }
 
 func (s *site) mqttPublisher(user, topic string, qos byte) publisher {
+	return s.mqttPublisherOf(user, mqtttest.Packet{Topic: topic, QoS: qos})
+}
+
+// mqttPublisherOf returns a publisher that sends p with each payload.
+func (s *site) mqttPublisherOf(user string, p mqtttest.Packet) publisher {
+	p.Type = mqtttest.PUBLISH
+	p.ID = 1
+
 	return func(ctx context.Context, next func() []byte) error {
 		return s.withMQTT(ctx, mqttHost,
 			mqtttest.Packet{UserName: user, CleanStart: true}, func(c *mqtttest.Conn) error {
 				return publishEach(next, func(payload []byte) error {
-					err := exchange(c, mqtttest.Packet{
-						Type:    mqtttest.PUBLISH,
-						ID:      1,
-						Topic:   topic,
-						QoS:     qos,
-						Payload: string(payload),
-					})
-					if err != nil || qos == 1 {
+					p.Payload = string(payload)
+					if err := exchange(c, p); err != nil || p.QoS == 1 {
 						return err
 					}
 
@@ -324,11 +351,12 @@ func subscribePacket(filter string, qos byte) mqtttest.Packet {
 	return mqtttest.Packet{Type: mqtttest.SUBSCRIBE, ID: 1, Filters: []mqtttest.Filter{{Topic: filter, Options: qos}}}
 }
 
-// mqttSubscriber receives with QoS 2 in a persistent session. It subscribes only once.
+// mqttSubscriber receives with up to QoS 2 in a persistent session. It subscribes only once.
 func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 	subscribed := false
 	unreleased := map[uint16]bool{}
 	restores := s.restores.Load()
+	sentBy := map[string]int32{} // the broker process that has last sent each payload with QoS 1
 
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		return s.withMQTT(ctx, mqttHost, persistentSession(user, clientID), func(c *mqtttest.Conn) error {
@@ -345,6 +373,7 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 				subscribed = true
 			}
 
+			process := s.starts.Load()
 			ready()
 
 			for {
@@ -354,6 +383,15 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 				case p.Type == mqtttest.PUBREL:
 					delete(unreleased, p.ID)
 					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBCOMP, ID: p.ID})
+				case p.Type == mqtttest.PUBLISH && p.QoS == 1:
+					id := "QoS 1" // a repeat counts as a redelivery if it has DUP or follows a restart
+					if !p.Dup && sentBy[p.Payload] == process {
+						id = "QoS 1 without DUP"
+					}
+
+					sentBy[p.Payload] = process
+					deliver(id, []byte(p.Payload))
+					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBACK, ID: p.ID})
 				case p.Type == mqtttest.PUBLISH:
 					if !unreleased[p.ID] {
 						deliver("", []byte(p.Payload))

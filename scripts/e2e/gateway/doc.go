@@ -1,6 +1,7 @@
 // Package gateway is the whole-gateway test: a randomized test of the built broker with all features on.
 //
-// A seed selects a configuration and a schedule of steps, which the test logs. The test has three parts:
+// A seed selects a configuration and a schedule of steps, which the test logs. Half of the seeds have a commit delay.
+// The test has three parts:
 //
 //   - Bystanders are well-behaved clients of every protocol, each with its own role, address and topics.
 //     They publish numbered messages, receive them, and reconnect periodically. Some of their topics are
@@ -21,7 +22,8 @@
 //  1. Every acknowledged message arrives once and in order. Only an overflow under drop-oldest may lose any:
 //     each that a route loses has its own index in a gap record, and the others are counted. No gap record lists
 //     a message that has arrived. Only a restore may repeat messages in the cloud, and no more than are
-//     counted. No message from a client without permission arrives.
+//     counted. No message from a client without permission arrives. A local subscriber may get a message with QoS 1
+//     again, with DUP or after a restart. At the end, no retained value is older than an acknowledged message.
 //  2. Every bystander is served within 10 seconds, or 60 during a flood. A flood continues while a bystander has
 //     waited for more than 5 seconds, so that its end does not hide a stall. A store with less than 256 MiB of room
 //     has no such limits, but must serve every bystander after the disturbances. A bystander may also wait while

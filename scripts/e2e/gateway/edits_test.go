@@ -70,6 +70,7 @@ func (s *site) parts() map[string][]variant {
 	const uplink = `url: "$url", $status routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
 	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous",
 		"snapshots", meterName)
+	withMQTT = append(withMQTT, qos1Names()...)
 	all := mqttParts()
 	maps.Copy(all, optionParts())
 	maps.Copy(all, map[string][]variant{

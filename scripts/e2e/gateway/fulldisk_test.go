@@ -96,8 +96,13 @@ func (s *site) checkFullDisk() {
 }
 
 func TestBuiltFullDiskDeletesNoBacklog(t *testing.T) {
+	harness.BothWays(t, testFullDiskDeletesNoBacklog)
+}
+
+func testFullDiskDeletesNoBacklog(t *testing.T, sdCard bool) {
 	const messages = 2500
-	s := startSite(t, settings{quotaMiB: 1024, diskMiB: 512, whenFull: "drop-oldest"}, clouds{}.start(t))
+	s := startSite(t, settings{quotaMiB: 1024, diskMiB: 512, whenFull: "drop-oldest", sdCard: sdCard},
+		clouds{}.start(t))
 	a := newActor(t.Context(), s, 0, step{})
 	a.leaveBacklogs(messages)
 	harness.Eventually(t, "all messages are queued", func() bool {

@@ -120,6 +120,7 @@ func startModelSite(t *testing.T, seed uint64, c *cloud) *modelSite {
 	m.configure(m.drawRoutes(false))
 	m.broker = harness.StartBrokerWith(t, harness.Config{
 		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Args: []string{"-c", m.file},
+		SDCard: hasCommitDelay(seed),
 	})
 	for _, topic := range []string{"mqtt", "mapped", "changes"} {
 		m.broker.TopicRequest(t, http.MethodPut, topic+"/subscription/reader", "")

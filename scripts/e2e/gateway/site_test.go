@@ -63,6 +63,7 @@ type settings struct {
 	filters  bool
 	options  map[string]int // the first variant of each of optionParts
 	confined bool           // the broker runs in a memory cgroup
+	sdCard   bool           // see harness.Config
 }
 
 // isSmall reports whether the store has less than 256 MiB of room. Such a store must be safe and recover, but may be
@@ -76,6 +77,9 @@ func (cfg settings) isSmall() bool {
 // defaultQuotaMiB is the default storage.quota.
 const defaultQuotaMiB = 1024
 
+// hasCommitDelay is true for half of the seeds. Any eight consecutive ones have each kind of store both ways.
+func hasCommitDelay(seed uint64) bool { return (seed+seed/4)%2 == 1 }
+
 // drawSettings chooses the settings. The seed's number fixes the kind of store, so that any four consecutive seeds have
 // two of the default size, a small one that holds or refuses producers, and a small one that drops messages.
 func drawSettings(rng *rand.Rand, seed uint64) settings {
@@ -86,6 +90,7 @@ func drawSettings(rng *rand.Rand, seed uint64) settings {
 		defaults: pick(rng, true, false),
 		filters:  true,
 		confined: true,
+		sdCard:   hasCommitDelay(seed),
 	}
 
 	switch seed % 4 {
@@ -132,6 +137,7 @@ type site struct {
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
 	restartDue atomic.Bool  // the configuration file has an edit that a reload refuses
 	restores   atomic.Int32 // backups that have replaced the data directory
+	starts     atomic.Int32 // broker processes
 	stops      atomic.Int32 // restarts with SIGTERM
 	diskTaken  atomic.Bool  // another program has filled the disk
 	padding    atomic.Int64 // bytes that the bulky streams add to each message
@@ -200,7 +206,7 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 	}
 
 	s.start(harness.Config{
-		Command: command, Args: []string{"-c", s.file("wayside.yaml")},
+		Command: command, Args: []string{"-c", s.file("wayside.yaml")}, SDCard: cfg.sdCard,
 		Dir: filepath.Join(s.data, "store"), Addr: s.listen["pulsar"], AdminAddr: s.listen["admin"],
 	})
 	s.provision()
@@ -367,6 +373,7 @@ func (s *site) reload() error {
 
 // start starts a broker process. The caller holds processMu, or is the only goroutine.
 func (s *site) start(c harness.Config) {
+	s.starts.Add(1)
 	began := time.Now()
 	s.broker = harness.StartBrokerWith(s.t, c)
 	s.started = time.Now()

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 
@@ -37,6 +39,9 @@ type stream struct {
 	bulky     bool       // its messages are large while a step overflows the store
 	padded    bool       // its messages have queuePadding
 	absent    bool       // the local subscriber is disconnected during the disturbances
+	stalls    bool       // the absent subscriber stays connected instead, and reads nothing after its first message
+	steady    bool       // the publisher reconnects only after an error
+	retains   bool       // its messages are retained under the MQTT topic that is its name
 	creates   bool       // it creates a stored object instead of sending a message
 	rules     []string   // the names of the rule that its messages pass through before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
@@ -149,7 +154,7 @@ func (b *bystanders) publish(ctx context.Context, st *stream, period time.Durati
 				st.acknowledged()
 			}
 
-			if !pause(ctx, st.interval) || (pending && time.Since(connected) > period) {
+			if !pause(ctx, st.interval) || (pending && !st.steady && time.Since(connected) > period) {
 				return nil
 			}
 
@@ -185,14 +190,22 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 		}
 	}
 	b.subscribers.Go(func() {
-		if st.absent {
-			first, leave := context.WithCancel(ctx)
-			_ = receive(first, func() { ready(); leave() }, deliver) // the caller notices a failure
-
+		awaitEnding := func() {
 			select {
 			case <-b.ending:
 			case <-ctx.Done():
 			}
+		}
+
+		if st.absent {
+			first, leave := context.WithCancel(ctx)
+			if st.stalls {
+				_ = receive(first, ready, func(id string, m []byte) { deliver(id, m); awaitEnding(); leave() })
+			} else {
+				_ = receive(first, func() { ready(); leave() }, deliver) // the caller notices a failure
+			}
+
+			awaitEnding()
 		}
 
 		for ctx.Err() == nil {
@@ -488,10 +501,33 @@ func (b *bystanders) finish() {
 			b.checkArrivals(st, r)
 		}
 
+		if st.retains && st.count() > 0 {
+			b.checkRetained(st)
+		}
+
 		summary = append(summary, fmt.Sprint(st.name, " ", st.count()))
 	}
 
 	b.site.logf("acknowledged: %s", strings.Join(summary, ", "))
+}
+
+// checkRetained checks that the retained value of a stream is not older than its last acknowledged message.
+func (b *bystanders) checkRetained(st *stream) {
+	s := b.site
+	var retained reading
+	err := s.withMQTT(s.t.Context(), mqttHost, mqtttest.Packet{UserName: "mqtt", CleanStart: true},
+		func(c *mqtttest.Conn) error {
+			if err := exchange(c, subscribePacket(st.name, 1)); err != nil {
+				return err
+			}
+
+			p, err := c.Next()
+
+			return errors.Join(err, json.Unmarshal([]byte(p.Payload), &retained))
+		})
+	if err != nil || retained.N < st.lastAcked() {
+		s.failf("%s: message %d is retained, but %d is acknowledged: %v", st.name, retained.N, st.lastAcked(), err)
+	}
 }
 
 func (b *bystanders) checkArrivals(st *stream, r *receiver) {
