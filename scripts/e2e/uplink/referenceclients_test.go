@@ -21,6 +21,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"wayside/edge/pattern/filter"
 	"wayside/scripts/e2e/harness"
 )
 
@@ -34,6 +35,8 @@ type siteSensor struct {
 
 	mu           sync.Mutex
 	acknowledged []time.Time // by message number
+
+	displayed atomic.Int64 // how many of its messages the panel has received in order
 }
 
 func (c *siteSensor) isMeter() bool { return strings.HasPrefix(c.name, "meter-") }
@@ -132,11 +135,15 @@ func (s *referenceSite) every(interval time.Duration, step func() error) {
 	})
 }
 
-// connectClients connects the relay and the MQTT sensors. The caller must hold s.restarting.
+// connectClients connects the relay, the panel and the MQTT sensors. The caller must hold s.restarting.
 func (s *referenceSite) connectClients() {
 	relay := s.connect(paho.NewClientOptions().SetClientID("relay").SetCleanSession(false).
 		SetDefaultPublishHandler(s.obey))
 	harness.Must(s.t, awaitToken(relay.Subscribe("cmnd/#", 1, nil)))
+
+	panel := s.connect(paho.NewClientOptions().SetClientID("panel").SetCleanSession(false).
+		SetDefaultPublishHandler(s.display))
+	harness.Must(s.t, awaitToken(panel.Subscribe(panelFilter, 1, nil)))
 
 	for _, sensor := range s.sensors {
 		if !sensor.isMeter() {
@@ -183,6 +190,32 @@ func (s *referenceSite) obey(_ paho.Client, m paho.Message) {
 
 	number, _ := strconv.ParseInt(string(m.Payload()), 10, 64)
 	s.relay.commands.CompareAndSwap(number-1, number)
+}
+
+// panelFilter selects slow sensors, whose PUBACKs may wait for a shared sync, and the input of the rule.
+const panelFilter = "home/+/temperature"
+
+// display is the message handler of the panel, which is a persistent subscriber. It ignores repeats.
+func (s *referenceSite) display(_ paho.Client, m paho.Message) {
+	var value, number int64
+	_, _ = fmt.Sscanf(string(m.Payload()), "%d.%d", &value, &number) // awaitPanel notices a damaged message
+
+	for _, sensor := range s.sensors {
+		if sensor.name == m.Topic() {
+			sensor.displayed.CompareAndSwap(number, number+1)
+		}
+	}
+}
+
+// awaitPanel waits until the panel has received all acknowledged messages that it subscribes to, in order.
+func (s *referenceSite) awaitPanel() {
+	s.t.Helper()
+
+	s.await("the panel", localTimeout, func() bool {
+		return !slices.ContainsFunc(s.sensors, func(c *siteSensor) bool {
+			return filter.Match(panelFilter, c.name) && int(c.displayed.Load()) < c.acknowledgedBefore(time.Now())
+		})
+	})
 }
 
 // switchBoiler publishes a temperature at which the rule must switch the relay, and waits for that.

@@ -23,6 +23,7 @@ import (
 //
 //   - no sensor is held, and the relay follows its rule, at all times;
 //   - the commit delay does not throttle a publisher that waits for each acknowledgement;
+//   - a persistent subscriber gets each acknowledged message in order;
 //   - the cloud catches up whenever the link can carry the input;
 //   - health warns only of what has happened;
 //   - each acknowledged message is in the cloud once and in order, in a gap record, or a dead letter.
@@ -113,6 +114,7 @@ func TestReferenceSite(t *testing.T) {
 	s.catchUp(time.Minute)
 
 	s.stopClients()
+	s.awaitPanel()
 	s.verify(countedAsDropped)
 
 	s.command("status", "acknowledge")
