@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -14,23 +13,22 @@ import (
 	"bench/report"
 )
 
-// The rows of TestSiteCost that make up each section. Those of "storage" hardly depend on the machine's load.
+// The rows of TestSiteCost that make up each section.
 const (
-	storageRows = "power,power-autosave,power-sqlite,writes,writes-sqlite,buffer,buffer-from,memory"
-	costRows    = "busy,medium,rare,metered,idle,reconnect,drain,delay"
+	costRows     = "busy,medium,medium-qos0,rare,metered,sparse,idle,delay,thousand"
+	recoveryRows = "power,power-autosave,power-sqlite,buffer,buffer-from,reconnect,drain"
 )
 
-// measureSite measures the README's gateway and Mosquitto's bridge. The scenario is "storage" or "cost". TestSiteCost
+// measureSite measures the README's gateway and Mosquitto's bridge. The scenario is "cost" or "recovery". TestSiteCost
 // in scripts/e2e/uplink does the work, because that package has the reference site and its link. If a row fails, the
 // others are still saved.
-func measureSite(scenario, allRows string, args []string) error {
+func measureSite(scenario, allRows string, defaultDuration time.Duration, args []string) error {
 	flags := flag.NewFlagSet(scenario, flag.ExitOnError)
 	wayside := flags.String("wayside", "", "`path` of the wayside binary")
 	root := flags.String("root", ".", "`directory` of the repository")
-	data := flags.String("data", "", "`directory` in which to create the data directory of the row delay")
 	save := flags.String("save", "", "results `file` in which to save the figures")
 	rows := flags.String("rows", allRows, "comma-separated `names` of the rows")
-	duration := flags.Duration("time", 3*time.Minute, "time for which bytes are counted, in whole minutes")
+	duration := flags.Duration("time", defaultDuration, "time for which bytes are counted, in whole minutes")
 
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -40,11 +38,6 @@ func measureSite(scenario, allRows string, args []string) error {
 		return fmt.Errorf("want a time in whole minutes and no arguments; got %v and %q", *duration, flags.Args())
 	}
 
-	card, err := filepath.Abs(cmp.Or(*data, os.TempDir()))
-	if err != nil {
-		return err
-	}
-
 	figures, err := os.CreateTemp("", "figures")
 	if err != nil {
 		return err
@@ -52,18 +45,23 @@ func measureSite(scenario, allRows string, args []string) error {
 	defer os.Remove(figures.Name())
 	defer figures.Close()
 
-	section := &report.Section{Setup: describeSetup(card, flags, []string{"time"}, *wayside, "mosquitto")}
+	section := &report.Section{Setup: describeSetup(os.TempDir(), flags, []string{"time"}, *wayside, "mosquitto")}
 
 	test := exec.Command(filepath.Join(*root, "scripts/e2e/uplink/run"), "cost", duration.String())
 	test.Stdout = os.Stderr
 	test.Stderr = os.Stderr
 	test.Env = append(os.Environ(),
-		"WAYSIDE_BINARY="+*wayside, "WAYSIDE_ROWS="+*rows, "WAYSIDE_CARD="+card, "WAYSIDE_FIGURES="+figures.Name())
+		"WAYSIDE_BINARY="+*wayside, "WAYSIDE_ROWS="+*rows, "WAYSIDE_FIGURES="+figures.Name())
 	testErr := test.Run()
 
 	if err := json.NewDecoder(figures).Decode(&section.Costs); err != nil || len(section.Costs) == 0 {
 		return errors.Join(errors.New("no row was measured"), testErr, err)
 	}
 
-	return errors.Join(testErr, section.Costs.WriteTable(os.Stdout, scenario), saveSection(*save, scenario, section))
+	err = errors.Join(testErr, section.Costs.WriteTable(os.Stdout, scenario))
+	if *save == "" {
+		return err
+	}
+
+	return errors.Join(err, report.Save(*save, "site-"+scenario, section))
 }

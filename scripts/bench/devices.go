@@ -39,7 +39,6 @@ func devices(args []string) error {
 	o := newSiteOptions("devices", 200)
 	var files programs
 	o.flags.StringVar(&files.redis, "redis", "", "`path` of redis-server")
-	o.flags.StringVar(&files.mosquitto, "mosquitto", "", "`path` of mosquitto")
 	readme := o.flags.String("readme", "README.md", "`path` of the README, whose route the MQTT rows use")
 	countList := o.flags.String("devices", "1000,500,250", "comma-separated `numbers` of devices")
 	names := o.flags.String("rows", "", "comma-separated `names` of the rows (default: those of the benchmark page)")
@@ -126,6 +125,7 @@ type gateway struct {
 	device        device
 	group         *cgroup
 	broker, cloud *peer
+	cloudDriver   *pulsarDriver
 	link          *link
 	admin         string // the URL of Wayside's admin API
 }
@@ -168,7 +168,7 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 
 	create := g.createWaysides
 	if g.kind.Peer != "" {
-		create = g.createPeers
+		create = g.createPeer
 	}
 
 	if err := create(); err != nil {
@@ -189,11 +189,7 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 		_ = os.RemoveAll(g.dir)
 	})()
 
-	program := map[string]string{
-		"":          g.files.wayside,
-		"redis":     g.files.redis,
-		"mosquitto": g.files.mosquitto,
-	}[g.kind.Peer]
+	program := map[string]string{"": g.files.wayside, "redis": g.files.redis}[g.kind.Peer]
 	setup = describeSetup(g.dir, o.flags, []string{"size"}, program)
 	g.row.Program = strings.Join(setup.Programs, "")
 	if err := g.run(servers); err != nil {
@@ -205,36 +201,16 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 	return setup, nil
 }
 
-// createPeers creates Redis, or a Mosquitto with a bridge to a second one.
-func (g *gateway) createPeers() error {
+// createPeer creates the broker of a row that does not measure Wayside.
+func (g *gateway) createPeer() error {
 	peers, _, err := newPeers(g.kind.Peer, g.files, g.dir)
 	if err != nil {
 		return err
 	}
 
-	if g.broker = peers[0]; !g.kind.Forwards {
-		return nil
-	}
+	g.broker = peers[0]
 
-	if peers, _, err = newPeers(g.kind.Peer, g.files, g.scratch); err != nil {
-		return err
-	}
-
-	g.cloud = peers[0]
-	const defaults = "set_tcp_nodelay false\n"
-	bridge := fmt.Sprintf("connection cloud\naddress %s\ntopic # out 1\nnotifications false\n", g.link.listener.Addr())
-
-	return errors.Join(appendTo(g.broker.dir+".conf", defaults+bridge),
-		appendTo(g.cloud.dir+".conf", defaults+"sys_interval 1\n"))
-}
-
-func appendTo(file, text string) error {
-	old, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-
-	return os.WriteFile(file, append(old, text...), 0o644)
+	return nil
 }
 
 // createWaysides creates the broker, and a second Wayside as its cloud if it forwards.
@@ -251,7 +227,7 @@ func (g *gateway) createWaysides() error {
 		}
 
 		g.cloud = cloud
-		cloud.driver = d
+		g.cloudDriver = d
 
 		routes := `[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]`
 		if g.kind.MQTT {
@@ -391,7 +367,7 @@ func (g *gateway) connect(publishers []publisher) error {
 		}
 
 		t := topic{name: fmt.Sprintf("greenhouse-north-sensor-%04d-state", i)}
-		if _, isMQTT := g.broker.driver.(*mqttDriver); isMQTT && g.kind.Forwards {
+		if g.kind.MQTT && g.kind.Forwards {
 			t.name = "home/" + t.name // for the README's route
 		}
 
@@ -425,34 +401,19 @@ func (g *gateway) awaitCloud(want int) error {
 		return nil
 	}
 
-	var received atomic.Int64
-	wayside, isWayside := g.cloud.driver.(*pulsarDriver)
-	if !isWayside {
-		c, err := g.cloud.driver.consume(topic{name: "$SYS/broker/publish/messages/received", clean: true}, "",
-			0, func(text []byte) {
-				n, _ := strconv.ParseInt(string(text), 10, 64)
-				received.Store(n)
-			})
+	received := 0
+	for end := time.Now().Add(maxLag); received < want && time.Now().Before(end); {
+		time.Sleep(100 * time.Millisecond)
+		n, err := g.cloudDriver.metric("wayside_messages_in_total")
 		if err != nil {
 			return err
 		}
-		defer c.close()
+
+		received = int(n)
 	}
 
-	for end := time.Now().Add(maxLag); received.Load() < int64(want) && time.Now().Before(end); {
-		time.Sleep(100 * time.Millisecond)
-		if isWayside {
-			n, err := wayside.metric("wayside_messages_in_total")
-			if err != nil {
-				return err
-			}
-
-			received.Store(int64(n))
-		}
-	}
-
-	if n := received.Load(); n != int64(want) {
-		return fmt.Errorf("the cloud received %d messages, want %d", n, want)
+	if received != want {
+		return fmt.Errorf("the cloud received %d messages, want %d", received, want)
 	}
 
 	return nil

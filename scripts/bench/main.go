@@ -2,7 +2,7 @@
 // scripts/bench/run.
 //
 //	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [-kafka SCRIPT] [flags]
-//	bench storage|cost|devices|outage|sensor|restart|memory|backlog -wayside FILE [flags]
+//	bench cost|recovery|devices|outage|sensor|restart|memory|backlog -wayside FILE [flags]
 //	bench page|chart|readme RESULTS
 //
 // The script's header describes the modes, and -h lists the flags of each.
@@ -21,6 +21,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"bench/report"
 )
@@ -55,10 +56,10 @@ func run(args []string) error {
 		return memory(args[1:])
 	case "backlog":
 		return backlog(args[1:])
-	case "storage":
-		return measureSite(mode, storageRows, args[1:])
 	case "cost":
-		return measureSite(mode, costRows, args[1:])
+		return measureSite(mode, costRows, 12*time.Minute, args[1:])
+	case "recovery":
+		return measureSite(mode, recoveryRows, 3*time.Minute, args[1:])
 	case "devices":
 		return devices(args[1:])
 	case "outage":

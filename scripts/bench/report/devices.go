@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// chartDevices selects the rows of the chart and the README.
+// chartDevices selects the rows of the chart.
 const chartDevices = 1000
 
 // A Kind describes the broker and the clients of a Row.
 type Kind struct {
 	Name, Title string
-	Peer        string // "mosquitto" or "redis"; empty for Wayside
+	Peer        string // "redis"; empty for Wayside
 	Forwards    bool   // otherwise the broker builds a backlog
 	MQTT        bool   // Wayside's clients use MQTT instead of the Pulsar protocol
 	HostName    bool   // the Pulsar clients dial a host name, and so open two connections each
@@ -38,13 +38,6 @@ var kinds = []Kind{
 		Forwards: true,
 		MQTT:     true,
 		devices:  []int{250, 500, 1000},
-	},
-	{
-		Name:     "mosquitto",
-		Title:    "Mosquitto with a bridge (does not sync)",
-		Peer:     "mosquitto",
-		Forwards: true,
-		devices:  []int{500, 1000},
 	},
 	{Name: "backlog", Title: "Wayside building a backlog, Pulsar clients", devices: []int{250, 500, 1000}},
 	{Name: "backlog-two", Title: "The same with two connections per sensor", HostName: true, devices: []int{500, 1000}},
@@ -137,7 +130,7 @@ func (r *Row) p99() float64 { return milliseconds(r.P99) }
 // A figure extracts a value from a row.
 type figure func(*Row) float64
 
-// headline returns the rows of the chart and the README.
+// headline returns the rows of the chart.
 func (r Results) headline() []*Row {
 	return slices.DeleteFunc(slices.Clone(r.section("card-devices").Rows), func(row *Row) bool {
 		isVariant := row.Kind().Cgroup > 0 || row.Kind().HostName

@@ -20,7 +20,7 @@ func (r Results) Write(w io.Writer, document string) error { return r.execute(w,
 // WriteTable writes the table of a devices, outage, sensor or restart section as Markdown.
 func (s *Section) WriteTable(w io.Writer) error { return Results{}.execute(w, "table", s) }
 
-// WriteTable writes the table of a scenario, which is "storage" or "cost", as Markdown.
+// WriteTable writes the table of a scenario, which is "cost" or "recovery", as Markdown.
 func (c Costs) WriteTable(w io.Writer, scenario string) error {
 	return Results{}.execute(w, scenario, c)
 }

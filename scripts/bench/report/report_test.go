@@ -58,8 +58,8 @@ func save(t *testing.T, sections Results) string {
 func setupWith(programs ...string) Setup { return Setup{Programs: programs} }
 
 func TestSaveKeepsNoFigureOfAnEarlierRun(t *testing.T) {
-	file := save(t, Results{"card-cost": {Costs: Costs{"busy/wayside": 900, "busy/mosquitto": 1000}}})
-	if err := Save(file, "card-cost", &Section{Costs: Costs{"busy/wayside": 250}}); err != nil {
+	file := save(t, Results{"site-cost": {Costs: Costs{"busy-link/wayside": 900, "busy-link/mosquitto": 1000}}})
+	if err := Save(file, "site-cost", &Section{Costs: Costs{"busy-link/wayside": 250}}); err != nil {
 		t.Fatal(err)
 	}
 
@@ -78,8 +78,8 @@ func TestPageSaysWhetherItMeasuredOneCommit(t *testing.T) {
 		{"commit unknown", "commit unknown", different},
 	} {
 		file := save(t, Results{
-			"disk-storage": {Setup: setupWith("wayside 0.1.0, " + c.first)},
-			"card-cost":    {Setup: setupWith("wayside 0.1.0, " + c.second)},
+			"site-recovery": {Setup: setupWith("wayside 0.1.0, " + c.first)},
+			"site-cost":     {Setup: setupWith("wayside 0.1.0, " + c.second)},
 		})
 
 		if !strings.Contains(generate(t, file, "page"), c.want) {
@@ -90,14 +90,17 @@ func TestPageSaysWhetherItMeasuredOneCommit(t *testing.T) {
 
 func TestReadmeNamesTheVersionOfEachMosquittoFigure(t *testing.T) {
 	readme := generate(t, save(t, Results{
-		"disk-storage": {Setup: setupWith("mosquitto version 2.1.2"), Costs: Costs{"power/wayside": 99.99}},
-		"card-cost":    {Setup: setupWith("mosquitto version 2.0.11"), Costs: Costs{"medium/mosquitto": 5933}},
+		"site-cost": {Setup: setupWith("mosquitto version 2.1.2"), Costs: Costs{"medium-link/mosquitto": 5933}},
+		"site-recovery": {
+			Setup: setupWith("mosquitto version 2.1.0"),
+			Costs: Costs{"power/wayside": 99.99, "power-sqlite/mosquitto": 97},
+		},
 	}), "readme")
 
 	for _, want := range []string{
-		"| Mosquitto 2.1.2 with a bridge |",
-		"| 99.9% | not measured with its SQLite plugin",
-		"| 5,933 MB (version 2.0.11) |",
+		"| Mosquitto 2.1.2 with SQLite and a bridge |",
+		"| 99.9% | 97% (version 2.1.0) |",
+		"| not measured | 5,933 MB |",
 	} {
 		if !strings.Contains(readme, want) {
 			t.Errorf("the table lacks %q:\n%s", want, readme)

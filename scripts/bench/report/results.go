@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Results holds the sections by name. A name is "card" or "disk", a dash, and "storage", "cost", "devices",
-// "outage", "publish", "sensor" or "restart".
+// Results holds the sections by name. A name is "site-cost", "site-recovery", or "card" or "disk" with a dash and
+// "devices", "outage", "publish", "sensor" or "restart".
 type Results map[string]*Section
 
 // A Section is the result of one scenario on one device. Only that scenario's field is set.

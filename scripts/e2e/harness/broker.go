@@ -142,18 +142,28 @@ func (b *Broker) ProcValue(file, field string) float64 {
 	return value
 }
 
-// CPUSeconds returns the broker's user and system time. Unlike a metric, it costs the broker no time and no memory.
-func (b *Broker) CPUSeconds() float64 {
-	b.t.Helper()
+// ReadCPUSeconds returns the user and system time of any process.
+func ReadCPUSeconds(pid int) (float64, error) {
 	const userTimeField, ticksPerSecond = 11, 100 // after the name; see proc_pid_stat(5)
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", b.PID))
-	Must(b.t, err)
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, err
+	}
+
 	var user, system float64
 	fields := strings.Fields(string(text)[strings.LastIndexByte(string(text), ')')+1:])
 	_, err = fmt.Sscan(strings.Join(fields[userTimeField:], " "), &user, &system)
+
+	return (user + system) / ticksPerSecond, err
+}
+
+// CPUSeconds returns the broker's user and system time. Unlike a metric, it costs the broker no time and no memory.
+func (b *Broker) CPUSeconds() float64 {
+	b.t.Helper()
+	seconds, err := ReadCPUSeconds(b.PID)
 	Must(b.t, err)
 
-	return (user + system) / ticksPerSecond
+	return seconds
 }
 
 // MemoryMiB returns the broker's resident anonymous memory.

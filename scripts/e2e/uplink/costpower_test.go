@@ -1,12 +1,9 @@
 package uplink
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,7 +12,7 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A loopDisk is an ext4 file system in an image file, whose writes a test can count and whose power it can cut.
+// A loopDisk is an ext4 file system in an image file, whose power a test can cut.
 type loopDisk struct {
 	t     *testing.T
 	image string
@@ -25,7 +22,6 @@ type loopDisk struct {
 func mountLoopDisk(t *testing.T) *loopDisk {
 	d := &loopDisk{t: t, image: filepath.Join(t.TempDir(), "image"), dir: t.TempDir()}
 
-	// Lazy initialization would add to the writes.
 	d.run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.image, "4G")
 	d.run("mount", "-o", "loop", d.image, d.dir)
 	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
@@ -37,25 +33,6 @@ func (d *loopDisk) run(name string, args ...string) {
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		d.t.Fatalf("%s: %v: %s", name, err, out)
 	}
-}
-
-// writtenBytes returns the total that the kernel has written to the device, including the file system's own writes.
-func (d *loopDisk) writtenBytes() float64 {
-	const (
-		writtenSectors = 6 // the field's index; see Linux's Documentation/block/stat.rst
-		sectorSize     = 512
-	)
-
-	var root unix.Stat_t
-	harness.Must(d.t, unix.Stat(d.dir, &root))
-
-	stat, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(root.Dev), unix.Minor(root.Dev)))
-	harness.Must(d.t, err)
-
-	sectors, err := strconv.ParseFloat(strings.Fields(string(stat))[writtenSectors], 64)
-	harness.Must(d.t, err)
-
-	return sectors * sectorSize
 }
 
 // cutPower discards everything that the kernel has not written to the image, and mounts what is left.
@@ -83,23 +60,6 @@ func (d *loopDisk) cutPower() {
 	if data, _ := os.ReadFile(unsynced); string(data) == "lost" {
 		d.t.Fatal("a file that was not synced has survived the power cut")
 	}
-}
-
-// measureWrites records the megabytes per day that a site writes to its disk while it forwards.
-func (s *costSite) measureWrites() {
-	const settle = 40 * time.Second // the kernel writes back what the start has left in the page cache
-
-	stop := s.startSensors(mediumLoad)
-	time.Sleep(settle)
-
-	before := s.disk.writtenBytes()
-	time.Sleep(s.run.duration)
-	bytes := s.disk.writtenBytes() - before
-
-	stop()
-	s.awaitCloud()
-
-	s.record(s.row.name, bytes/s.run.duration.Hours()*24/1e6)
 }
 
 // measurePowerCut records the percentage of the readings of an outage that reach the cloud, if the power fails directly

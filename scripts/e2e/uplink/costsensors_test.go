@@ -13,11 +13,24 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A sensorLoad is a number of sensors, of which a random one reports after each interval.
+// A sensorLoad is a number of sensors, of which one reports after each interval.
 type sensorLoad struct {
-	sensors  int
-	interval time.Duration
+	sensors     int
+	connections int // that the sensors share
+	interval    time.Duration
+	qos         byte
+	inTurn      bool // the sensors report in turn, and not in random order
 }
+
+// The loads of the measured sites.
+var (
+	thousandLoad = sensorLoad{sensors: 1000, connections: 1000, interval: time.Second / 1000, qos: 1, inTurn: true}
+	busyLoad     = sensorLoad{sensors: 200, connections: 20, interval: time.Second / 200, qos: 1}
+	mediumLoad   = sensorLoad{sensors: 60, connections: 20, interval: time.Second / 6, qos: 1}
+	qos0Load     = sensorLoad{sensors: 60, connections: 20, interval: time.Second / 6, qos: 0}
+	rareLoad     = sensorLoad{sensors: 10, connections: 10, interval: time.Minute / 10, qos: 1}
+	sparseLoad   = sensorLoad{sensors: 1, connections: 1, interval: 5 * time.Minute, qos: 1}
+)
 
 // A homeSensor generates JSON in the style of Zigbee2MQTT or Tasmota. Each sensor has its own levels. Measurements
 // drift, counters rise, and the radio's quality and the mains voltage are noisy.
@@ -84,15 +97,15 @@ func (s *costSite) publishOneReading() {
 	s.published.Add(1)
 }
 
-// startSensors publishes readings with QoS 1 until stop is called, which waits for their acknowledgements. The sensors
-// share up to 20 connections. Every site gets the same sequence of values.
+// startSensors publishes readings until stop is called, which waits for their acknowledgements. Every site gets the
+// same sequence of values.
 func (s *costSite) startSensors(load sensorLoad) (stop func()) {
 	sensors := make([]*homeSensor, load.sensors)
 	for i := range sensors {
 		sensors[i] = newHomeSensor(i)
 	}
 
-	clients := make([]paho.Client, min(load.sensors, 20))
+	clients := make([]paho.Client, load.connections)
 	for i := range clients {
 		clients[i] = s.dial(s.path.device, fmt.Sprint("sensors-", i), false)
 	}
@@ -108,9 +121,13 @@ func (s *costSite) startSensors(load sensorLoad) (stop func()) {
 		bytes := 0
 
 		for n := 1; ; n++ {
-			i := order.IntN(len(sensors))
+			i := n % len(sensors)
+			if !load.inTurn {
+				i = order.IntN(len(sensors))
+			}
+
 			topic, payload := sensors[i].next()
-			token := clients[i%len(clients)].Publish(topic, 1, false, payload)
+			token := clients[i%len(clients)].Publish(topic, load.qos, false, payload)
 			s.published.Add(1)
 			bytes += len(payload)
 

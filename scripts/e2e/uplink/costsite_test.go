@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -40,7 +39,10 @@ type costSite struct {
 	row    costRow
 	broker string     // "wayside" or "mosquitto"
 	bridge *mosquitto // nil for Wayside
-	disk   *loopDisk  // nil unless the row has its own disk
+	disk   *loopDisk  // nil unless the row cuts the power
+	card   *sdCard    // nil unless the row has one
+
+	dataParent string // the directory in which the broker keeps its data
 
 	sendCommand func() error // publishes in the cloud
 	commands    atomic.Int64 // that the subscriber has received
@@ -48,7 +50,7 @@ type costSite struct {
 	arrived     atomic.Int64 // readings in the cloud
 }
 
-// startCostSite returns when the site is connected to its cloud.
+// startCostSite returns when the site is connected to its cloud. On a card, its store has then been aged.
 func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *costSite {
 	if row.sqlite && os.Getenv(sqlitePluginVariable) == "" {
 		t.Skipf("%s does not name the SQLite persistence plugin of Mosquitto 2.1", sqlitePluginVariable)
@@ -56,8 +58,15 @@ func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *cost
 
 	s := &costSite{referenceSite: newReferenceSite(t, costLink), run: run, row: row, broker: broker}
 
-	if row.ownDisk {
+	switch {
+	case row.loopDisk:
 		s.disk = mountLoopDisk(t)
+		s.dataParent = s.disk.dir
+	case row.card:
+		s.card = mountSDCard(t, run.owner)
+		s.dataParent = s.card.dir
+	default:
+		s.dataParent = t.TempDir()
 	}
 
 	if broker == "wayside" {
@@ -78,7 +87,9 @@ func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *cost
 		s.awaitCloud()
 	}
 
-	s.exchangeCommand()
+	if !row.noDownlink {
+		s.exchangeCommand()
+	}
 
 	return s
 }
@@ -136,6 +147,12 @@ func (s *costSite) startWayside() {
 	cloud := harness.FindPulsar(s.t)
 
 	config := s.additions()
+	commands := config.Uplink.Downlinks[0]["from"].(string)
+
+	if s.row.noDownlink {
+		config.Uplink.Downlinks = nil
+	}
+
 	text, err := yaml.Marshal(config)
 	harness.Must(s.t, err)
 	s.configureWith(strings.ReplaceAll(string(text), "acme/", tenant+"/"))
@@ -147,25 +164,21 @@ func (s *costSite) startWayside() {
 		`["produce", "consume"]`)
 
 	expand := strings.NewReplacer("acme/", tenant+"/", "{edge}", "pump-7", "{topic}", "mqtt").Replace
-	s.connectToPulsar(expand(config.Uplink.Routes[0]["to"].(string)),
-		expand(config.Uplink.Downlinks[0]["from"].(string)))
+	s.connectToPulsar(expand(config.Uplink.Routes[0]["to"].(string)), expand(commands))
 
-	switch {
-	case s.row.timed:
-		s.moveData(os.Getenv("WAYSIDE_CARD"))
-	case s.row.ownDisk:
-		s.moveData(s.disk.dir)
-	}
-
+	s.moveData()
 	s.install()
 	s.gateway.AdminURL = fmt.Sprintf("http://admin:%s@%s", s.adminPassword, s.gateway.Config.AdminAddr)
+
+	if s.card != nil {
+		s.card.atFullSpeed(s.ageWayside)
+	}
 }
 
-// moveData replaces Wayside's unused data directory with a link to a new one in parent.
-func (s *costSite) moveData(parent string) {
-	dir, err := os.MkdirTemp(parent, "site")
+// moveData replaces Wayside's unused data directory with a link to a new one in dataParent.
+func (s *costSite) moveData() {
+	dir, err := os.MkdirTemp(s.dataParent, "site")
 	harness.Must(s.t, err)
-	s.t.Cleanup(func() { os.RemoveAll(dir) })
 
 	data := filepath.Join(s.dir, "data")
 	harness.Must(s.t, os.RemoveAll(data))
@@ -212,14 +225,14 @@ func (s *costSite) startBridge() {
 	s.sendCommand = func() error { return awaitToken(operator.Publish(costCommandTopic, 1, false, "50")) }
 
 	s.startLocalMosquitto()
+
+	if s.card != nil {
+		s.card.atFullSpeed(s.ageMosquitto)
+	}
 }
 
 func (s *costSite) startLocalMosquitto() {
-	settings := slices.Clone(s.row.mosquitto)
-	if s.row.ownDisk {
-		settings = append(settings, "persistence_location "+s.disk.dir+"/")
-	}
-
+	settings := append([]string{"persistence_location " + s.dataParent + "/"}, s.row.mosquitto...)
 	if s.row.sqlite {
 		settings = append(settings, "plugin "+os.Getenv(sqlitePluginVariable), "plugin_opt_sync full")
 	}
@@ -239,9 +252,19 @@ func (m *mosquitto) kill() {
 	_ = m.cmd.Wait()
 }
 
-func (m *mosquitto) anonymousBytes(t *testing.T) float64 {
-	kib, err := harness.ReadProc(m.cmd.Process.Pid, "status", "RssAnon")
-	harness.Must(t, err)
+// pid returns the process ID of the site's broker.
+func (s *costSite) pid() int {
+	if s.gateway != nil {
+		return s.gateway.PID
+	}
+
+	return s.bridge.cmd.Process.Pid
+}
+
+// memoryBytes returns a field of the broker's /proc/PID/status, such as "RssAnon".
+func (s *costSite) memoryBytes(field string) float64 {
+	kib, err := harness.ReadProc(s.pid(), "status", field)
+	harness.Must(s.t, err)
 
 	return kib * 1024
 }
@@ -250,7 +273,7 @@ func (s *costSite) startMosquitto(in *netNamespace, settings ...string) *mosquit
 	config := "user root\nallow_anonymous true\nmax_queued_messages 0\nlog_type error\nlistener 1883 127.0.0.1\n"
 	config += "max_inflight_messages 1000\n" // with the default of 20, a bridge of version 2.1 falls behind busyLoad
 
-	if s.row.timed {
+	if s.row.name == "delay" {
 		config += "set_tcp_nodelay true\n" // shortens its delays, but would add to its traffic
 	}
 
@@ -302,7 +325,7 @@ func (s *costSite) dial(in *netNamespace, id string, persistent bool) paho.Clien
 func (s *costSite) waitFor(what string, done func() bool) {
 	s.t.Helper()
 
-	limit := 2*time.Minute + s.run.duration
+	limit := sparseLoad.interval + s.run.duration
 
 	for began := time.Now(); !done(); time.Sleep(10 * time.Millisecond) {
 		if time.Since(began) > limit {
@@ -333,23 +356,4 @@ func (s *costSite) exchangeCommand() {
 	before := s.commands.Load()
 	harness.Must(s.t, s.sendCommand())
 	s.waitFor("a command", func() bool { return s.commands.Load() > before })
-}
-
-// awaitCommitDelay waits until a busy Wayside has used up the syncs that storage.commit_delay does not delay.
-func (s *costSite) awaitCommitDelay() {
-	const (
-		burst    = 1000
-		pacedMax = 20 // syncs per second; twice what the commit delay allows
-	)
-
-	if s.gateway == nil {
-		return
-	}
-
-	s.waitFor("the commit delay to apply", func() bool {
-		before := s.gateway.Metric("wayside_store_syncs_total")
-		time.Sleep(time.Second)
-
-		return before > burst && s.gateway.Metric("wayside_store_syncs_total")-before <= pacedMax
-	})
 }

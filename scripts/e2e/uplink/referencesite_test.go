@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"wayside/scripts/e2e/harness"
 )
 
@@ -248,9 +250,7 @@ func (s *referenceSite) configure() {
 
 // configureWith runs wayside init, and appends text from the documents to its configuration.
 func (s *referenceSite) configureWith(added string) {
-	result := harness.Run(s.t, "init", "--yes", "--dir", s.dir, "--name", "pump-7", "--host", deviceAddress)
-	result.Want(s.t, harness.ExitOK, harness.Any, harness.Any)
-	s.adminPassword = regexp.MustCompile(`Password: (\w+)`).FindStringSubmatch(result.Stdout)[1]
+	s.adminPassword = regexp.MustCompile(`Password: (\w+)`).FindStringSubmatch(s.initOnSDCard())[1]
 
 	added = strings.NewReplacer(
 		"pulsar.example.com", "cloud.test",
@@ -259,6 +259,36 @@ func (s *referenceSite) configureWith(added string) {
 	).Replace(added)
 
 	harness.Must(s.t, os.WriteFile(s.configFile(), []byte(s.read(s.configFile())+added), 0o600))
+}
+
+// initOnSDCard runs wayside init in a mount namespace in which sysfs describes the site's disk as an SD card. It
+// returns the command's output.
+func (s *referenceSite) initOnSDCard() string {
+	const script = `mount -t tmpfs none /sys/dev/block && mkdir /sys/dev/block/mmcblk0 &&
+		ln -s mmcblk0 "/sys/dev/block/$0" && exec env -i "$@"`
+
+	cmd := exec.CommandContext(s.t.Context(), "unshare", "--mount", "sh", "-c", script, deviceNumber(s.t, s.dir),
+		harness.Env(s.t, "WAYSIDE_BINARY"),
+		"init", "--yes", "--dir", s.dir, "--name", "pump-7", "--host", deviceAddress)
+
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("wayside init: %v: %s", err, out)
+	}
+
+	if config := s.read(s.configFile()); !strings.Contains(config, "\n  commit_delay:") {
+		s.t.Fatalf("wayside init has not found an SD card:\n%s", config)
+	}
+
+	return string(out)
+}
+
+// deviceNumber returns the "MAJOR:MINOR" of the device that holds path.
+func deviceNumber(t *testing.T, path string) string {
+	var stat unix.Stat_t
+	harness.Must(t, unix.Stat(path, &stat))
+
+	return fmt.Sprintf("%d:%d", unix.Major(stat.Dev), unix.Minor(stat.Dev))
 }
 
 func (s *referenceSite) prepareCloud(args ...string) {
@@ -279,9 +309,7 @@ func (s *referenceSite) prepareCloud(args ...string) {
 }
 
 func (s *referenceSite) startGateway(config harness.Config, settings ...string) {
-	// wayside init writes this commit delay only if it finds an SD card.
-	config.Args = append(harness.Set(settings...), "--set", "storage.commit_delay=100ms", "-c", s.configFile())
-
+	config.Args = append(harness.Set(settings...), "-c", s.configFile())
 	s.gateway = harness.StartBrokerWith(s.t, config)
 }
 
