@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -148,7 +149,13 @@ func (s *site) run(t *testing.T, b *broker, noiseMiB int) map[string]string {
 
 	addrs := map[string]string{}
 	for i, client := range s.sessions() {
-		conn := mqtttest.Open(t, b.mqtt, client.version).Conn
+		// The recording tells clients apart by their addresses, and the kernel may use a port again.
+		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 3, byte(1+i))}}
+		socket, err := dialer.DialContext(t.Context(), "tcp", b.mqtt)
+		harness.Must(t, err)
+		t.Cleanup(func() { socket.Close() })
+
+		conn := mqtttest.NewConn(socket, client.version)
 		conn.Timeout = 0 // the stalled subscriber gets nothing for long
 		addrs[client.connect.ClientID] = conn.LocalAddr().String()
 		running.Go(func() { client.serve(conn, math.MaxInt) }) // the replay reports violations
