@@ -72,22 +72,28 @@ func (l *GapList) add(g gap) {
 func (l GapList) insert(i int, g gap) GapList {
 	switch {
 	case i > 0 && (l[i-1].canAbsorb(&g) || len(l) >= maxGaps):
-		l[i-1].Kept += g.First - l[i-1].Last - 1
-		l[i-1].Last = g.Last
-		l[i-1].Bytes += g.Bytes
-		if g.UnsureEnd > g.First {
-			l[i-1].UnsureEnd = g.UnsureEnd
-		}
-
+		l[i-1].absorb(&g)
 	case len(l) >= maxGaps:
-		l[0].Kept += l[0].First - g.Last - 1
-		l[0].First = g.First
-		l[0].Bytes += g.Bytes
+		g.Reason = l[0].Reason
+		g.reported = l[0].reported
+		g.absorb(&l[0])
+		l[0] = g
 	default:
 		return slices.Insert(l, i, g)
 	}
 
 	return l
+}
+
+// absorb extends g to the end of a later gap. Only the first messages of a gap can be in flight, so those of next
+// become unsure. So does everything before them, because a gap record can only mark its first messages as unsure.
+func (g *gap) absorb(next *gap) {
+	g.Kept += next.First - g.Last - 1 + next.Kept
+	g.Last = next.Last
+	g.Bytes += next.Bytes
+	if end := max(next.UnsureEnd, next.inFlightEnd); end > next.First {
+		g.UnsureEnd = end
+	}
 }
 
 // canAbsorb reports whether next continues g with no forwarded message between them.
@@ -197,7 +203,10 @@ func (l *GapList) Remove(g edge.Gap) {
 	switch i := slices.IndexFunc(*l, func(old gap) bool { return old.First == g.First }); {
 	case i < 0:
 	case (*l)[i].Last > g.Last: // it has grown because the list was full
-		(*l)[i].trimBefore(g.Last + 1)
+		old := &(*l)[i]
+		kept := old.Kept - min(old.Kept, g.Kept) // unlike other trims, this one knows how many leave the range
+		old.trimBefore(g.Last + 1)
+		old.Kept = kept
 	default:
 		*l = slices.Delete(*l, i, i+1)
 	}

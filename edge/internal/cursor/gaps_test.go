@@ -134,3 +134,34 @@ func TestMergedGapsCountOnlyTheDroppedMessages(t *testing.T) {
 		t.Errorf("%d messages count as dropped, want 102", got)
 	}
 }
+
+// fullGapList returns a list of maxGaps gaps of one message each. The last has the index 150.
+func fullGapList() (l GapList) {
+	for i := range uint64(maxGaps) {
+		l.Add(edge.Gap{First: 10 * i, Last: 10 * i})
+	}
+
+	return l
+}
+
+func TestMergedGapMarksItsMessagesInFlightAsUnsure(t *testing.T) {
+	l := fullGapList()
+	l.AddInFlight(edge.Gap{First: 200, Last: 299}, 212, 0)
+	l.MarkForwarded(212)
+
+	want := edge.Gap{First: 150, Last: 299, Kept: 49, UnsureEnd: 212}
+	if got := l.Report(); len(got) != maxGaps || got[maxGaps-1] != want {
+		t.Errorf("got %+v, want the last to be %+v", got, want)
+	}
+}
+
+func TestRestOfAReportedGapCountsOnlyItsDroppedMessages(t *testing.T) {
+	l := fullGapList()
+	reported := l.Report()[maxGaps-1]
+	l.Add(edge.Gap{First: 200, Last: 209})
+	l.Remove(reported)
+
+	if got := l[maxGaps-1]; got.Last != 209 || got.Messages() != 10 {
+		t.Errorf("got %+v, want 10 messages up to 209", got)
+	}
+}
