@@ -322,13 +322,16 @@ func TestRepeatsFromAQueueThatTheBackupLacksAreCounted(t *testing.T) {
 	}
 }
 
-func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
+func TestMessagesThatTheOriginalQueuedAfterABackupAreSentAndCounted(t *testing.T) {
 	t.Parallel()
 	fx := restoreUncopied(t, func(*mqttFixture) {})
 
-	fx.holds("one", "0 1 2 3 4")
-	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
-		t.Errorf("health reports %v", problems)
+	// The backup may also lack the acknowledgement of message 0.
+	got := texts(fx.cloud.frames(t, "one", 7))
+	repeats := int64(len(strings.Fields(got)) - 5)
+	counted := fx.up.Status().incidents.repeated
+	if (got != "0 1 2 3 1 2 4" && got != "0 1 2 3 0 1 2 4") || counted != repeats {
+		t.Errorf("the cloud has %q, and %d count as repeated", got, counted)
 	}
 }
 

@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"math"
-	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -68,59 +67,6 @@ func TestForgedIDInAReadBackSkipsNothing(t *testing.T) {
 	}
 
 	fx.wantConflict()
-}
-
-// The original sends beyond the end of the backup. The copy is restarted before it connects.
-func TestRestoredStoreTrustsHigherIDsOnlyUntilItHasCaughtUp(t *testing.T) {
-	t.Parallel()
-	cloud := startFakeCloud(t)
-	start := func(dir string) *diskFixture {
-		o := testOptions(cloud.url(), Route{From: "in", To: "out"})
-		patient(&o)
-		fx := newDiskFixture(t, dir, o)
-		fx.cloud = cloud
-
-		return fx
-	}
-	storeOffline := func(fx *diskFixture, from, to int) {
-		fx.pause()
-		fx.awaitResting()
-		fx.publish("in", from, to)
-		fx.close()
-	}
-
-	original := filepath.Join(t.TempDir(), "data")
-	fx := start(original)
-	fx.publish("in", 0, 1)
-	fx.awaitDrained("in")
-	storeOffline(fx, 1, 3)
-	restored := backUp(t, original)
-
-	fx = start(original)
-	fx.resume()
-	fx.expect("out", 3)
-	fx.close()
-	cloud.set(func() { cloud.forgeLocked(100) }) // as if the original had sent more
-
-	fx = start(restored)
-	fx.awaitBacklog("in", 2)
-	fx.close()
-
-	fx = start(restored)
-	fx.resume()
-	fx.publish("in", 3, 4)
-	if s := fx.awaitDrained("in"); s.Duplicates != 2 || s.NameConflicts+s.Repeated != 0 {
-		t.Errorf("%+v", s)
-	}
-
-	storeOffline(fx, 4, 6)
-	cloud.set(func() { cloud.forgeLocked(100) })
-
-	fx = start(restored)
-	fx.resume()
-	fx.expect("out", 6)
-	fx.wantConflict()
-	fx.close()
 }
 
 // forgeAtOpen makes the cloud have a high sequence ID for the next producer name that is opened on a topic.

@@ -49,7 +49,8 @@ func (c *connection) declaredSchema() *schemaState {
 	return nil
 }
 
-// producerName returns the name for the messages of a run. It has the lineage of the topic, which a restore keeps.
+// producerName returns the name for the messages of a run. A restore keeps the topic's lineage, and takes a new
+// generation.
 func (f *forwarder) producerName(run uint64) string {
 	lineage := edge.Lineage(f.source.topic().IncarnationID())
 	return route.ProducerName(f.progress.EdgeID, f.name.String(), lineage, f.cursorID+"."+strconv.FormatUint(run, 36),

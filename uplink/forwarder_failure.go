@@ -111,6 +111,12 @@ func (f *forwarder) onReceipt() {
 	r.resetAt = time.Time{}
 	f.clearFailure()
 
+	// The link has returned, so the gap records need not wait for their interval.
+	hasWaitingGaps := !r.confirmed && f.source.consumer.HasGaps()
+	if f.up.gapsAwaitLink.Swap(false) || hasWaitingGaps {
+		async.Signal(f.up.linkReturned)
+	}
+
 	if !r.confirmed {
 		r.confirmed = true
 		async.Signal(f.link.succeeded)

@@ -339,7 +339,7 @@ func TestCopiesOfAStoreLoseNothingAndCountRepeats(t *testing.T) {
 	}{
 		{dir: original, want: "0 1 2 3"},
 		{dir: original, want: "0 1 2 3 1 2 4", isImage: true},
-		{dir: backup, want: "0 1 2 3 1 2 4 5"},
+		{dir: backup, want: "0 1 2 3 1 2 4 1 2 5"},
 	} {
 		if c.isImage {
 			restoreFiles(t, original, image)
@@ -353,8 +353,12 @@ func TestCopiesOfAStoreLoseNothingAndCountRepeats(t *testing.T) {
 		}
 
 		problems := new(fx.up.Status()).Problems()
-		if (len(problems) > 0) != c.isImage || (s.Repeated >= 2) != c.isImage {
+		if isCopy := i > 0; (len(problems) > 0) != isCopy || (s.Repeated >= 2) != isCopy {
 			t.Errorf("copy %d: %d are counted as repeated, and health reports %v", i, s.Repeated, problems)
+		}
+
+		if fx.hasProblem("uplink_edge_id_conflict") != c.isImage {
+			t.Errorf("copy %d: health reports %v", i, problems)
 		}
 
 		fx.close()

@@ -163,7 +163,7 @@ func TestProvenance(t *testing.T) {
 
 		for key, want := range map[string]string{
 			"own":           "1",
-			"wayside":       fx.topic("in-a").IncarnationID() + ":0",
+			"wayside":       fx.idOf("in-a", 0),
 			"wayside.edge":  "edge-1",
 			"wayside.topic": "persistent://public/default/in-a",
 		} {

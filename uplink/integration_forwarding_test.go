@@ -781,7 +781,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	}
 
 	if got := all[0].Properties(); len(got) != 4 || got["unit"] != "C" || got["wayside.edge"] != o.EdgeID ||
-		got["wayside"] != fx.topic("shaped").IncarnationID()+":0" {
+		got["wayside"] != fx.idOf("shaped", 0) {
 		t.Errorf("properties %v", got)
 	}
 

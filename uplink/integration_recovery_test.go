@@ -315,7 +315,7 @@ func (fx *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
 
 // A store is restored from a disk image, a backup or a copy. Its backlog has been forwarded since,
 // followed by messages whose indexes are now reused. The new messages are not mistaken for duplicates.
-// Only the image, which does not know that it is a copy, resends the backlog and counts it.
+// Each resends the backlog and counts it. Only the image, which does not know that it is a copy, sees a name conflict.
 func TestCloudRestoredStore(t *testing.T) {
 	cloud := findPulsar(t)
 	for _, how := range []string{"image", "backup", "copy"} {
@@ -369,10 +369,9 @@ func TestCloudRestoredStore(t *testing.T) {
 			fx.drained()
 			got, twice := payloads(t, c, topic)
 			s := fx.up.Status().Topics[0]
-			want := count(0, 180) + " " + count(1000, 1090)
-			isCounted := s.NameConflicts == 0 && s.Repeated == 0
+			want := count(0, 180) + " " + count(20, 120) + " " + count(1000, 1090)
+			isCounted := s.NameConflicts == 0 && s.Repeated == 100
 			if how == "image" {
-				want = count(0, 180) + " " + count(20, 120) + " " + count(1000, 1090)
 				isCounted = s.NameConflicts == 1 && s.Repeated >= 100
 			}
 
@@ -390,7 +389,7 @@ func TestCloudRestoredStore(t *testing.T) {
 }
 
 // Two devices run on copies of one store, with the same edge ID. All that either stores later under the same indexes
-// arrives once. So does the common backlog, unless the clone is first: the original then repeats and counts it.
+// arrives once. Both send the common backlog, and the clone counts it as repeated.
 func TestCloudClonedStore(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
@@ -420,9 +419,10 @@ func TestCloudClonedStore(t *testing.T) {
 
 	got, twice := payloads(t, c, topic)
 	original := twins[0].up.Status().Topics[0]
-	isCounted := strings.Join(twice, " ") == count(0, 100) && original.Repeated >= 100
-	if len(strings.Fields(got)) != 300+len(twice) || (len(twice) > 0 && !isCounted) {
-		t.Errorf("the cloud has %s; duplicates: %v; the original: %+v", got, twice, original)
+	clone := twins[1].up.Status().Topics[0]
+	isCounted := original.Repeated == 0 && clone.Repeated == 100
+	if len(strings.Fields(got)) != 400 || strings.Join(twice, " ") != count(0, 100) || !isCounted {
+		t.Errorf("the cloud has %s; duplicates: %v; the original: %+v; the clone: %+v", got, twice, original, clone)
 	}
 
 	for _, fx := range twins {
@@ -545,7 +545,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 }
 
 // A backup is made before the topic has a route. The original then drains, and the backup is restored.
-func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
+func TestCloudRestoredBackupResendsWithTheIDsOfTheOriginal(t *testing.T) {
 	cloud := findPulsar(t)
 	for _, partitions := range []int{0, 3} {
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
@@ -581,8 +581,14 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 				fx.close()
 			}
 
-			if all := readAll(t, c, topic); len(all) != 300 {
-				t.Errorf("the cloud has %d messages, want 300", len(all))
+			all := readAll(t, c, topic)
+			distinct := map[string]bool{}
+			for _, m := range all {
+				distinct[m.Properties()["wayside"]+" "+string(m.Payload())] = true
+			}
+
+			if len(all) != 600 || len(distinct) != 300 {
+				t.Errorf("the cloud has %d messages with %d IDs, want 600 with 300", len(all), len(distinct))
 			}
 		})
 	}

@@ -108,7 +108,7 @@ type Options struct {
 	RecordDoubtAfter time.Duration
 	// GrowthInterval is the time over which a backlog must grow, although the link is up, before health reports that.
 	GrowthInterval time.Duration
-	// GapInterval is how often pending gap records are sent, and how often a forwarder may wait for its own.
+	// GapInterval is how often pending gap records are sent. They are also sent when the link returns.
 	GapInterval time.Duration
 	// IdleTimeout is how long a topic keeps its producer open without messages. The default covers sensors that
 	// report every 15 minutes. The cloud's PINGs during that time cost about as much traffic as connecting again.

@@ -109,7 +109,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	ledgers := t.Ledgers()
 	log := progress.Log{
 		Incarnation: t.IncarnationID(), First: edge.Latest, Last: ledgers.End(), End: nextIndex(t),
-		Run: t.Run(), Unsent: s.counters.Load().SubmittedBytes == 0,
+		EndAtStart: s.up.restoredEnds[s.name], Run: t.Run(), Unsent: s.counters.Load().SubmittedBytes == 0,
 	}
 	log.FirstIndex = log.End
 
@@ -117,7 +117,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	first, _ := t.Subscriptions().Unacked(s.ctx, s.subscription(), edge.Earliest, 1)
 	if len(first) > 0 {
 		log.First = first[0]
-		log.FirstIndex = uint64(ledgers.MessagesUpTo(first[0].Before()))
+		log.FirstIndex = s.indexOf(t, first[0])
 	}
 
 	var rewound bool
@@ -136,7 +136,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	}
 
 	repeated = s.progress.Repeated - saved.Repeated
-	mustSave := saved.Target == "" || rewound || repeated > 0
+	mustSave := saved.Target == "" || s.progress.Generation != saved.Generation
 	if mustSave {
 		// Saving the target ties the cursor to it; see package binding.
 		s.progress.Target = cmp.Or(saved.Target, s.target.String())
@@ -144,6 +144,18 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	}
 
 	return repeated
+}
+
+// indexOf returns the index of an entry's first message. The ledgers only estimate it if their entries differ in size.
+// It reads the entry of a restored topic, whose repeats are counted from there.
+func (s *source) indexOf(t *topic.Topic, at edge.Position) uint64 {
+	if edge.Restored(t.IncarnationID()) {
+		if e, err := t.Entry(s.ctx, at); err == nil { // the forwarder reports an unreadable one
+			return e.Index
+		}
+	}
+
+	return uint64(t.Ledgers().MessagesUpTo(at.Before()))
 }
 
 // hasFormerName reports whether the producer names are not chosen yet, or are those from before an edit of the edge ID

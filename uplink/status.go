@@ -20,6 +20,8 @@ type Status struct {
 	Deleted []DeletedLosses
 	// DeletedGaps is the number of their gap records that are not sent yet.
 	DeletedGaps int
+	// PendingRestores is the number of restores that the cloud has yet to learn of. They are not losses.
+	PendingRestores int
 
 	// Uncounted is the number of routed topics whose backlog is unknown, such as just after a start
 	// or reload.
@@ -160,6 +162,7 @@ func (u *Uplink) Status() Status {
 	st.Uncounted = u.uncounted(st.Topics)
 	st.Topics = slices.DeleteFunc(st.Topics, u.isDrained)
 	st.DeletedGaps = u.countGapsOfDeletedTopics()
+	st.PendingRestores = u.countDueRestores()
 	u.mu.Lock()
 	st.GapError = u.gapError
 	st.incidents = u.incidentsLocked()
@@ -500,9 +503,10 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	return m
 }
 
-// losses sums the lost messages of existing and deleted topics. It returns nil if there are none.
+// losses sums the lost messages of existing and deleted topics. It returns nil if there are none, and no gap record
+// waits.
 func (s *Status) losses() *api.Losses {
-	l := &api.Losses{Messages: map[string]int64{}, Gaps: s.DeletedGaps, GapError: s.GapError}
+	l := &api.Losses{Messages: map[string]int64{}, Gaps: s.DeletedGaps + s.PendingRestores, GapError: s.GapError}
 	add := func(missing [edge.NumDropReasons]int64) {
 		for reason, n := range missing {
 			if n > 0 {

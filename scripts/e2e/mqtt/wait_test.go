@@ -70,5 +70,5 @@ func TestBuiltUplinkWaitFailsIfTheCloudRefusesGapRecords(t *testing.T) {
 	s.wayside.Request(t, http.MethodDelete, "/admin/v2/persistent/public/default/meters?force=true", "")
 	s.run("uplink", "resume")
 	harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", s.wayside.AdminURL).
-		Want(t, harness.ExitFailed, "", "cannot report lost messages")
+		Want(t, harness.ExitFailed, "", "cannot send gap records")
 }

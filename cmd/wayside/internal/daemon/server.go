@@ -118,9 +118,9 @@ func (s *server) start() error {
 	steps := []func() error{
 		s.checkConfigRestored, s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
-		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
-		s.loadRouteHistory, s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers,
-		s.watchCloudCredentials,
+		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.noteRestore,
+		s.startUplink, s.loadRouteHistory, s.openHistory, s.startHealthMonitor, s.startComponents,
+		s.startRecords, s.watchUsers, s.watchCloudCredentials,
 		s.startFrontEnds, s.startSensorWait, s.notifyReady,
 	}
 	for _, step := range steps {

@@ -53,6 +53,26 @@ func (s *server) newUplink() (err error) {
 	return nil
 }
 
+// noteRestore passes a restore on to the uplink, which tells the cloud. It does so even if the uplink is off, so that
+// the time is that of the first start.
+func (s *server) noteRestore() error {
+	backup := s.dataDir.UnreportedRestore()
+	if backup.IsZero() {
+		return nil
+	}
+
+	err := uplink.NoteRestore(context.Background(), s.broker, uplink.Options{Store: s.store, EdgeID: s.edgeID}, backup)
+	if err == nil {
+		err = s.dataDir.SetUnreportedRestore(time.Time{})
+	}
+
+	if err != nil { // a full disk must not prevent a start
+		s.log.Warn("failed to note the restore for the cloud; retrying at the next start", "err", err)
+	}
+
+	return nil
+}
+
 // startUplink starts forwarding, or suspends the cursors of earlier runs. The uplink stops before the broker.
 func (s *server) startUplink() error {
 	defer func() { s.startedCursors.Store(s.cursors) }()

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,6 +28,10 @@ const HistoryFile = "wayside.history"
 
 // discardFile exists in the data directory from wayside restore --discard-queued until a start has done that.
 const discardFile = "wayside.discard-queued"
+
+// unreportedRestoreFile has the time of the backup, from wayside restore until a start has noted it in the store. The
+// store's own record of that time is deleted too early for this, when the store opens.
+const unreportedRestoreFile = "wayside.report-restore"
 
 // DataDir describes a data directory, which need not exist yet.
 type DataDir struct {
@@ -493,18 +498,39 @@ func (d *DataDir) DiscardsQueued() bool {
 }
 
 // SetDiscardQueued durably sets the result of DiscardsQueued.
-func (d *DataDir) SetDiscardQueued(discard bool) error {
-	path := filepath.Join(d.Path, discardFile)
+func (d *DataDir) SetDiscardQueued(discard bool) error { return d.setMarker(discardFile, discard, "") }
+
+// UnreportedRestore returns the time of the backup that a restore has left for the uplink to report, or the zero time.
+func (d *DataDir) UnreportedRestore() time.Time {
+	text, _ := os.ReadFile(filepath.Join(d.Path, unreportedRestoreFile)) // the file exists only after a restore
+	backup, _ := time.Parse(time.RFC3339, string(text))
+	return backup
+}
+
+// SetUnreportedRestore durably sets the result of UnreportedRestore.
+func (d *DataDir) SetUnreportedRestore(backup time.Time) error {
+	return d.setMarker(unreportedRestoreFile, !backup.IsZero(), backup.UTC().Format(time.RFC3339))
+}
+
+// setMarker durably replaces a file in the directory by one with the given content, or removes it.
+func (d *DataDir) setMarker(name string, exists bool, content string) error {
+	path := filepath.Join(d.Path, name)
 	if err := os.RemoveAll(path); err != nil {
 		return err
 	}
 
-	if discard {
+	if exists {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
+
+		// The broker may run as another user, whatever the umask is.
+		_, err = f.WriteString(content)
+		if err := errors.Join(err, f.Chmod(0o644), f.Sync()); err != nil {
+			return err
+		}
 	}
 
 	dir, err := os.Open(d.Path)

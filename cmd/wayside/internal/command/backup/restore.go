@@ -255,7 +255,7 @@ func (r *restore) finishDataDir() error {
 		return err
 	}
 
-	if err := dir.SetDiscardQueued(r.discardQueued); err != nil {
+	if err := errors.Join(dir.SetDiscardQueued(r.discardQueued), dir.SetUnreportedRestore(r.archive.Time)); err != nil {
 		return err
 	}
 

@@ -449,6 +449,10 @@ func printLost(w io.Writer, l *api.Losses) {
 	}
 
 	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"
+	if sum == 0 { // the record of a restore reports no loss
+		text = "no message was dropped"
+	}
+
 	switch {
 	case l.GapError != "":
 		text += "; cannot send gap records: " + l.GapError

@@ -1,0 +1,262 @@
+package uplink
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/clock"
+	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/wire/pulsarpb"
+)
+
+// What the original of a restored store has received since the backup, and has not forwarded, is lost with its card.
+// The gateway cannot know how much that was, so it tells each gap topic when the backup was taken and when it started.
+
+// restoreKeyPrefix begins the keys of the pendingRestore values in Options.Store. There can be several, because a
+// backup can include one.
+const restoreKeyPrefix = "uplink/restored/"
+
+// pendingRestore is a restore that some gap topic has yet to learn of. It is stored as JSON.
+type pendingRestore struct {
+	ID      uint64          `json:"id"` // random; it makes the producer name unique
+	EdgeID  string          `json:"edge"`
+	Backup  time.Time       `json:"backup"`
+	Started clock.Timestamp `json:"started"`
+	SentTo  []string        `json:"sentTo,omitempty"` // the gap topics that have the record
+}
+
+// restoreRecord is the JSON payload of the message about a restore on route.GapTopic.
+type restoreRecord struct {
+	Edge    string    `json:"edge"`
+	Reason  string    `json:"reason"` // always "restored"
+	Backup  time.Time `json:"backup"`
+	Started time.Time `json:"started"`
+}
+
+// NoteRestore durably records that the store of b was restored from a backup of the given time, and has now started.
+// The next uplink that starts with routes tells the cloud. Only o.Store and o.EdgeID are used. A repeated call for one
+// backup changes nothing, unless the cloud has been told meanwhile. It blocks on the store.
+func NoteRestore(ctx context.Context, b *broker.Broker, o Options, backup time.Time) error {
+	key := restoreKeyPrefix + strconv.FormatInt(backup.Unix(), 10)
+	if value, err := edge.GetValue(o.Store, key); value != nil || err != nil {
+		return err
+	}
+
+	r := pendingRestore{ID: rand.Uint64(), EdgeID: o.EdgeID, Backup: backup, Started: b.Clock().Now()}
+	value, err := json.Marshal(r)
+	if err != nil {
+		return fmt.Errorf("encode the time of the backup: %w", err)
+	}
+
+	return o.putValue(ctx, key, value)
+}
+
+// restoredEnds returns the next index of each topic that has ever been restored or repaired.
+func restoredEnds(b *broker.Broker) map[edge.TopicName]uint64 {
+	ends := map[edge.TopicName]uint64{}
+	for _, t := range b.SummariesWithQueues() {
+		if edge.Restored(t.IncarnationID) {
+			ends[t.Name] = t.NextIndex
+		}
+	}
+
+	return ends
+}
+
+// pendingRestores holds the pending restores by their keys. It is safe for concurrent use.
+type pendingRestores struct {
+	mu      sync.Mutex
+	pending map[string]pendingRestore
+}
+
+// load reads the pending restores. It blocks on the store.
+func (rr *pendingRestores) load(o *Options) {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
+
+	rr.pending = map[string]pendingRestore{}
+	err := o.Store.ScanValues(restoreKeyPrefix, func(key string, value []byte) bool {
+		var r pendingRestore
+		if json.Unmarshal(value, &r) == nil { // the store's checksums rule out damage
+			rr.pending[key] = r
+		}
+
+		return true
+	})
+	if err != nil {
+		o.Logger.Warn("failed to read whether the cloud must learn of a restore; retrying at the next start", "err", err)
+	}
+}
+
+func (rr *pendingRestores) count() int {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
+
+	return len(rr.pending)
+}
+
+func (rr *pendingRestores) all() map[string]pendingRestore {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
+
+	return maps.Clone(rr.pending)
+}
+
+// update saves the gap topics that have the record of r, or forgets r if it is done. It blocks on the store.
+func (rr *pendingRestores) update(ctx context.Context, o *Options, key string, r pendingRestore, done bool) {
+	var value []byte
+	if !done {
+		value, _ = json.Marshal(r) // it has been encoded before
+	}
+
+	_ = o.putValue(ctx, key, value) // the next start sends the record again, and the cloud deduplicates it
+
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
+
+	if done {
+		delete(rr.pending, key)
+	} else {
+		rr.pending[key] = r
+	}
+}
+
+// gapTopics returns the gap topics of all routes, each with the routes that use it. If the namespace of a route's
+// target depends on the local topic, only the existing topics count.
+func (u *Uplink) gapTopics() map[edge.TopicName][]*route.Rule {
+	table := u.routes.Load()
+	routes := map[edge.TopicName][]*route.Rule{}
+	add := func(r *route.Rule, target edge.TopicName) {
+		if to := gapTopicFor(target); !slices.Contains(routes[to], r) {
+			routes[to] = append(routes[to], r)
+		}
+	}
+
+	for _, r := range table.Routes {
+		one, oneErr := table.SampleTarget(r, "a")
+		other, otherErr := table.SampleTarget(r, "b")
+		if oneErr == nil && otherErr == nil && gapTopicFor(one) == gapTopicFor(other) {
+			add(r, one)
+		}
+	}
+
+	for _, name := range binding.Topics(u.broker) {
+		for _, r := range table.Match(name) {
+			if target, _, err := table.Resolve(r, name); err == nil {
+				add(r, target)
+			}
+		}
+	}
+
+	return routes
+}
+
+// countDueRestores returns the number of restores whose record a route that is not paused has yet to send.
+func (u *Uplink) countDueRestores() (n int) {
+	if u.restores.count() == 0 {
+		return 0
+	}
+
+	isRunning := func(rule *route.Rule) bool { return u.pausedSince(rule.Names...) == nil }
+	topics := u.gapTopics()
+	for _, r := range u.restores.all() {
+		for to, routes := range topics {
+			if !slices.Contains(r.SentTo, to.String()) && slices.ContainsFunc(routes, isRunning) {
+				n++
+				break
+			}
+		}
+	}
+
+	return n
+}
+
+// reportRestores sends the record of each pending restore to the gap topics that lack it.
+func (gr *gapReporter) reportRestores() {
+	u := gr.u
+	if u.restores.count() == 0 {
+		return
+	}
+
+	topics := u.gapTopics()
+	for key, r := range u.restores.all() {
+		done := len(topics) > 0 // otherwise the record waits for the first route
+		sentBefore := len(r.SentTo)
+
+		for to, routes := range topics {
+			mayReport := func(rule *route.Rule) bool { return gr.canReport(rule, to) }
+			switch {
+			case slices.Contains(r.SentTo, to.String()):
+			case slices.ContainsFunc(routes, mayReport) && gr.sendRestore(&r, to):
+				r.SentTo = append(slices.Clip(r.SentTo), to.String())
+			default:
+				done = false
+			}
+		}
+
+		if done || len(r.SentTo) > sentBefore {
+			u.restores.update(u.run, &u.opts, key, r, done)
+		}
+	}
+}
+
+// sendRestore sends the record of a restore to a gap topic, and reports whether the cloud stored it.
+func (gr *gapReporter) sendRestore(r *pendingRestore, to edge.TopicName) bool {
+	u := gr.u
+	monitor := u.broker.Clock()
+	started := &edge.EntryMetadata{ReceiveTime: r.Started.Wall, ReceiveMono: r.Started.Up, Boot: r.Started.Boot}
+	if monitor.Status().Waiting || !gr.mayConnect() {
+		return false
+	}
+
+	// A new card usually starts before NTP has set its clock. The record waits for that, as a route does.
+	if monitor.IsUnverified(started) {
+		began := time.Now()
+		if _, err := u.pool.PartitionCount(u.run, to.String()); err != nil {
+			linkDown, err := u.describeSendFailure(err, began)
+			gr.noteOutcome(to, began, linkDown, err)
+			return false
+		}
+
+		u.pool.Breaker.OnConnected()
+		monitor.NetworkReached()
+		if monitor.Status().Waiting {
+			return false
+		}
+	}
+
+	record := restoreRecord{
+		Edge:    r.EdgeID,
+		Reason:  "restored",
+		Backup:  r.Backup.UTC(),
+		Started: time.UnixMilli(monitor.ReceivedAt(started)).UTC(),
+	}
+	payload, _ := json.Marshal(record) // the times are those of real clocks
+	header := &pulsarpb.MessageMetadata{
+		PartitionKey: &r.EdgeID,
+		SequenceId:   new(uint64(0)),
+		EventTime:    new(uint64(max(u.opts.Clock().UnixMilli(), 0))),
+	}
+	name := func(generation uint64) string {
+		return route.ProducerName(r.EdgeID, to.String(), strconv.FormatUint(r.ID, 16), "restored", generation)
+	}
+
+	if !gr.transmit(to, name, &remote.Frame{Header: header, Payload: payload}) {
+		return false
+	}
+
+	u.opts.Logger.Info("reported the restore to the cloud", "backup", record.Backup, "gap_topic", to.String())
+
+	return true
+}
