@@ -12,29 +12,37 @@ import hashlib
 import json
 import re
 import sqlite3
-from datetime import datetime
 from pathlib import Path
 
 import pulsar
 
-# Times are Unix milliseconds. The hash keeps a different reading that has reused an ID.
+# Times are Unix milliseconds. The hash keeps a different reading that has reused an ID. WAL lets queries run meanwhile.
 SCHEMA = """
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = FULL;
 CREATE TABLE IF NOT EXISTS readings (id, hash, edge, lineage, idx, time, key, payload, PRIMARY KEY (id, hash));
 CREATE INDEX IF NOT EXISTS readings_by_index ON readings (lineage, idx);
 CREATE TABLE IF NOT EXISTS gaps (id PRIMARY KEY, edge, reason, lineage, first, last, messages, time, record);
 """
 
-# A loss lies between the last reading before it and the first after it. A restore has no indexes, so it uses the time
-# of the first start. A restored gateway reuses indexes, which is why the other records compare times too.
+# A loss lies between the last reading before it and the first after it. A restored gateway reuses indexes, so the
+# times are compared too. The record of a restore has no indexes, and its time is that of the first start.
 MISSING = """
 WITH losses AS (
-  SELECT *, (SELECT max(r.time) FROM readings r WHERE coalesce(r.edge, g.edge) = g.edge AND r.time <= g.time
-    AND (g.reason = 'restored' OR r.lineage = g.lineage AND r.idx < g.first)) AS since FROM gaps g)
-SELECT edge, reason, messages, datetime(since / 1000, 'unixepoch'),
-  (SELECT datetime(min(r.time) / 1000, 'unixepoch') FROM readings r WHERE coalesce(r.edge, g.edge) = g.edge
-    AND (g.reason = 'restored' AND r.time > g.time
-      OR r.lineage = g.lineage AND r.idx > g.last AND r.time >= coalesce(g.since, 0)))
-FROM losses g ORDER BY edge, time
+  SELECT *, (SELECT max(time) FROM readings WHERE lineage = g.lineage AND idx < g.first AND time <= g.time) AS since
+  FROM gaps g WHERE reason != 'restored'
+), missing AS (
+  SELECT edge, time, reason, messages, since,
+    (SELECT min(time) FROM readings WHERE lineage = g.lineage AND idx > g.last AND time >= ifnull(g.since, 0)) AS until
+  FROM losses g
+  UNION ALL
+  SELECT edge, time, reason, 'unknown',
+    (SELECT max(time) FROM readings WHERE ifnull(edge, g.edge) = g.edge AND time < g.time),
+    (SELECT min(time) FROM readings WHERE ifnull(edge, g.edge) = g.edge AND time >= g.time)
+  FROM gaps g WHERE reason = 'restored'
+)
+SELECT edge, reason, messages, strftime('%Y-%m-%d %H:%M:%f', since / 1000.0, 'unixepoch'),
+  strftime('%Y-%m-%d %H:%M:%f', until / 1000.0, 'unixepoch') FROM missing ORDER BY edge, time
 """
 
 
@@ -49,26 +57,19 @@ def store_reading(db, message):
 
 
 def store_gap(db, message):
-    record = json.loads(message.data())
-    if record["reason"] == "restored":
-        started = datetime.fromisoformat(record["started"].replace("Z", "+00:00"))
-        name, details = record["started"], (None, None, None, None, int(started.timestamp() * 1000))
-    else:  # a restored gateway can repeat the record with another birth of the same lineage
-        lineage = record["birth"][:8]
-        name = f"{record['target']} {lineage} {record['from']}-{record['to']}"
-        details = (lineage, record["from"], record["to"], record["messages"], message.event_timestamp())
-    row = (f"{record['edge']} {name}", record["edge"], record["reason"], *details, json.dumps(record))
-    db.execute("INSERT OR IGNORE INTO gaps VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
-
-
-def store(db, message):
-    if "/wayside.gaps" not in message.topic_name():
-        return store_reading(db, message)
     try:
-        store_gap(db, message)
-    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, sqlite3.ProgrammingError) as error:
-        print(f"storing the malformed gap record {message.message_id()} as a reading: {error!r}")
-        store_reading(db, message)
+        record = json.loads(message.data())
+        edge, reason, time = str(record["edge"]), str(record["reason"]), message.event_timestamp()
+        if reason == "restored":
+            name, loss = str(record["started"]), (None, None, None, None)
+            time = db.execute("SELECT round((julianday(?) - julianday('1970-01-01')) * 864e5)", [name]).fetchone()[0]
+        else:  # a restored gateway can repeat the record with another birth of the same lineage
+            loss = (str(record["birth"])[:8], int(record["from"]), int(record["to"]), int(record["messages"]))
+            name = f"{record['target']} {loss}"
+        row = (f"{edge} {name}", edge, reason, *loss, time, json.dumps(record))
+        db.execute("INSERT OR IGNORE INTO gaps VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
+    except (ValueError, KeyError, TypeError, OverflowError) as error:
+        print(f"skipping the malformed gap record {message.data()!r}: {error!r}", flush=True)
 
 
 def load(db, args):
@@ -83,6 +84,7 @@ def load(db, args):
         while (batch := consumer.batch_receive()) or not args.once:
             with db:  # one transaction
                 for message in batch:
+                    store = store_gap if "/wayside.gaps" in message.topic_name() else store_reading
                     store(db, message)
             for message in batch:
                 consumer.acknowledge(message)
@@ -94,7 +96,7 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("database")
 parser.add_argument("--url", default="pulsar://localhost:6650")
 parser.add_argument("--topic", default="acme/plant/readings", help="TENANT/NAMESPACE/TOPIC")
-parser.add_argument("--subscription", default="loader")
+parser.add_argument("--subscription", default="loader", help="use another one for each database")
 parser.add_argument("--token-file")
 parser.add_argument("--ca-file")
 parser.add_argument("--once", action="store_true", help="exit when no message has arrived for two seconds")
@@ -105,7 +107,7 @@ db = sqlite3.connect(args.database)
 db.executescript(SCHEMA)
 if args.missing:
     for edge, reason, messages, since, until in db.execute(MISSING):
-        print(f"{edge}: {messages or 'unknown'} missing between {since or '?'} and {until or '?'} ({reason})")
+        print(f"{edge}: {messages} missing between {since or '?'} and {until or '?'} ({reason})")
 else:
     load(db, args)
     print(*db.execute("SELECT count(*) FROM readings").fetchone(), "readings are stored")
