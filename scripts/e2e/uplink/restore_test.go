@@ -31,13 +31,19 @@ type backedUpGateway struct {
 }
 
 func newBackedUpGateway(t *testing.T, dir, settings string) *backedUpGateway {
+	g := newStoppedGateway(t, dir, settings)
+	g.start()
+
+	return g
+}
+
+func newStoppedGateway(t *testing.T, dir, settings string) *backedUpGateway {
 	g := &backedUpGateway{
 		t: t, dir: dir, config: filepath.Join(dir, "wayside.yaml"), data: filepath.Join(dir, "data"),
 		archive: filepath.Join(t.TempDir(), "backup.tar"), mqtt: harness.FreeAddr(),
 	}
 	putFile(t, g.config, fmt.Sprintf("edge: {id: pump-7}\nstorage: {path: %s}\nlisten: {mqtt: %q}\n%s\n",
 		g.data, g.mqtt, settings))
-	g.start()
 
 	return g
 }
