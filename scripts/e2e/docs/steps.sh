@@ -59,26 +59,29 @@ replace_card() {
   mv /run/wayside.log /run/wayside.log.old
 }
 
-# expect_quiet_start ignores that the test's data directory is on an overlay.
+# expect_quiet_start expects only the warning that the backup's two readings can repeat. It ignores that the test's data
+# directory is on an overlay.
 expect_quiet_start() {
   grep -q 'Restored from the backup of ' /run/wayside.log || fail "the log does not mention the restore"
-  ! grep -E 'WARN|ERROR' /run/wayside.log | grep -v 'data directory is on overlay' >"$WORK/output" || fail "the restored broker has logged a problem"
+  ! grep -E 'WARN|ERROR' /run/wayside.log | grep -vE 'data directory is on overlay|the store was restored' >"$WORK/output" ||
+    fail "the restored broker has logged a problem"
   run_command "sudo wayside history"
   ! grep -E 'uplink is down|gap of|crash' "$WORK/output" || fail "the history of the restored broker shows an outage"
-  run_command "sudo wayside status"
+  run_command "{ sudo wayside status --all || true; } | grep '2 messages may reach the cloud twice'"
+  run_command "sudo wayside status acknowledge && sudo wayside status"
 }
 
 check_restored_device() {
   publish_reading 4
   expect_readings 1 2 3 4
   expect_quiet_start
-  # Now the cloud is ahead of the backup.
+  # Now the cloud is ahead of the backup, and gets its backlog twice.
   systemctl stop wayside
   run_command "sudo wayside restore --force ~/pump-7.tar"
   rm /run/wayside.log
   systemctl start wayside
   publish_reading 5
-  expect_readings 1 2 3 4 5
+  expect_readings 1 2 3 4 2 3 5
   expect_quiet_start
 }
 
@@ -112,9 +115,11 @@ leave_site() {
 
 await_copy() { wait_until 60 answers http://127.0.0.1:6652/readyz || fail "the copy has not started"; }
 
-# check_carried_backlog expects the readings in the cloud. The gateway must then still get its command.
+# check_carried_backlog expects the readings in the cloud. The gateway must then still get its command, and repeat the
+# readings with the same IDs.
 check_carried_backlog() {
   run_command "wayside sub acme/plant/readings --mqtt home/carried $OPS --from earliest -n 2 | xargs | grep -x 'first second'"
   run_command "sudo systemctl start wayside"
   run_command "mosquitto_sub $LOGIN -i pump -c -q 1 -t 'cmnd/pump/#' -C 1 | grep -x waiting"
+  run_command "wayside sub acme/plant/readings --mqtt home/carried $OPS --from earliest -n 4 --json | grep -o '\"wayside\":\"[^\"]*' | sort -u | wc -l | grep -x 2"
 }

@@ -22,7 +22,8 @@
 //  1. Every acknowledged message arrives once and in order. Only an overflow under drop-oldest may lose any:
 //     each that a route loses has its own index in a gap record, and the others are counted. No gap record lists
 //     a message that has arrived. Only a restore may repeat messages in the cloud, and no more than are
-//     counted. No message from a client without permission arrives. A local subscriber may get a message with QoS 1
+//     counted. It sends one record to the gap topic, and may deliver messages late that the original has dropped.
+//     No message from a client without permission arrives. A local subscriber may get a message with QoS 1
 //     again, with DUP or after a restart. At the end, no retained value is older than an acknowledged message.
 //  2. Every bystander is served within 10 seconds, or 60 during a flood. A flood continues while a bystander has
 //     waited for more than 5 seconds, so that its end does not hide a stall. A store with less than 256 MiB of room

@@ -318,9 +318,10 @@ func backUpAndRestore(a *actor) {
 		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--only", "data",
 			"--data", dir).Run())
 		a.restores.Add(1)
+		a.restoredAt.Store(time.Now().UnixMilli())
 
 		for _, st := range a.streams {
-			st.rollBack(sent[st])
+			st.rollBack(sent[st], a.overflows)
 		}
 	})
 	a.describe("restored")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/edge"
 	"wayside/scripts/e2e/harness"
 )
 
@@ -160,22 +161,35 @@ func (s *site) counted(metric string, codes ...string) int {
 	return max(n, s.counters.sum(metric, ""))
 }
 
-// An origin is the wayside property of a forwarded message: the incarnation ID of its topic or queue, and its index.
+// An origin is the place of a forwarded message in the store that has sent it.
 type origin struct {
-	birth string
+	log   string // see logOf
 	index int
+}
+
+// logOf names the topic or queue of a lineage in the store that has sent m. The original and the restored store give the
+// same indexes to different messages.
+func (s *site) logOf(lineage string, m pulsar.Message) string {
+	if at := s.restoredAt.Load(); at != 0 && m.PublishTime().UnixMilli() >= at {
+		return "restored " + lineage
+	}
+
+	return lineage
 }
 
 // An arrival is a message in the cloud.
 type arrival struct {
 	reading
 	origin
+	id string // the property wayside
 }
 
 // A gapRecord is a message of the cloud topic wayside.gaps.
 type gapRecord struct {
 	Birth, Target, Reason            string
 	From, To, Messages, Kept, Unsure int
+
+	log string // see logOf
 }
 
 // readCloud calls visit for each message that a cloud topic holds.
@@ -210,8 +224,10 @@ func (s *site) readArrivals() map[string][]arrival {
 		}
 
 		s.readCloud(st.target, func(m pulsar.Message) {
-			birth, index, _ := strings.Cut(m.Properties()["wayside"], ":")
-			a := arrival{origin: origin{birth, must(strconv.Atoi(index))}}
+			id := m.Properties()["wayside"]
+			lineage, _, _ := strings.Cut(id, ".")
+			_, index, _ := strings.Cut(id, ":")
+			a := arrival{origin: origin{s.logOf(lineage, m), must(strconv.Atoi(index))}, id: id}
 			s.check(json.Unmarshal(m.Payload(), &a.reading))
 			all[st.target] = append(all[st.target], a)
 		})
@@ -220,20 +236,27 @@ func (s *site) readArrivals() map[string][]arrival {
 	return all
 }
 
-// readGaps returns the gap records, by target.
-func (s *site) readGaps() map[string][]gapRecord {
-	all := map[string][]gapRecord{}
+// readGaps returns the gap records of losses, by target, and the number of those that report a restore.
+func (s *site) readGaps() (all map[string][]gapRecord, restores int) {
+	all = map[string][]gapRecord{}
 	s.readCloud("wayside.gaps", func(m pulsar.Message) {
 		var g gapRecord
-		if err := json.Unmarshal(m.Payload(), &g); err != nil || g.Messages+g.Kept != g.To-g.From+1 {
+		err := json.Unmarshal(m.Payload(), &g)
+		if err == nil && g == (gapRecord{Reason: "restored"}) {
+			restores++
+			return
+		}
+
+		if err != nil || g.Messages+g.Kept != g.To-g.From+1 {
 			s.failf("invalid gap record %s: %v", m.Payload(), err)
 		}
 
+		g.log = s.logOf(edge.Lineage(g.Birth), m)
 		target := strings.TrimPrefix(g.Target, s.cloud.topic(""))
 		all[target] = append(all[target], g)
 	})
 
-	return all
+	return all, restores
 }
 
 // possibleOrigins returns the indexes in gap records that a lost message can have had. They lie between the messages of
@@ -242,7 +265,7 @@ func possibleOrigins(lost reading, arrivals []arrival, gaps []gapRecord) (possib
 	for _, g := range gaps {
 		for _, a := range arrivals {
 			switch {
-			case a.Stream != lost.Stream || a.birth != g.Birth:
+			case a.Stream != lost.Stream || a.log != g.log:
 			case a.N < lost.N:
 				g.From = max(g.From, a.index+1)
 			default:
@@ -251,7 +274,7 @@ func possibleOrigins(lost reading, arrivals []arrival, gaps []gapRecord) (possib
 		}
 
 		for index := g.From; index <= g.To; index++ {
-			possible = append(possible, origin{g.Birth, index})
+			possible = append(possible, origin{g.log, index})
 		}
 	}
 
@@ -294,18 +317,20 @@ func withoutGapRecord(lost []reading, arrivals []arrival, gaps []gapRecord) (unm
 func TestEachLostMessageNeedsItsOwnIndexInAGapRecord(t *testing.T) {
 	lost := []reading{{"a", 2}, {"a", 3}, {"b", 1}}
 	arrivals := []arrival{
-		{reading{"a", 1}, origin{"x", 10}}, {reading{"b", 2}, origin{"x", 14}}, {reading{"a", 4}, origin{"x", 15}},
+		{reading: reading{"a", 1}, origin: origin{"x", 10}},
+		{reading: reading{"b", 2}, origin: origin{"x", 14}},
+		{reading: reading{"a", 4}, origin: origin{"x", 15}},
 	}
 	for _, c := range []struct {
 		name      string
 		gaps      []gapRecord
 		unmatched int
 	}{
-		{"exact", []gapRecord{{Birth: "x", From: 11, To: 13}}, 0},
+		{"exact", []gapRecord{{log: "x", From: 11, To: 13}}, 0},
 		{"no record", nil, 3},
-		{"too short", []gapRecord{{Birth: "x", From: 11, To: 12}}, 1},
-		{"repeated", []gapRecord{{Birth: "x", From: 11, To: 12}, {Birth: "x", From: 11, To: 12}}, 1},
-		{"elsewhere", []gapRecord{{Birth: "x", From: 16, To: 99}}, 3},
+		{"too short", []gapRecord{{log: "x", From: 11, To: 12}}, 1},
+		{"repeated", []gapRecord{{log: "x", From: 11, To: 12}, {log: "x", From: 11, To: 12}}, 1},
+		{"elsewhere", []gapRecord{{log: "x", From: 16, To: 99}}, 3},
 	} {
 		if got := withoutGapRecord(lost, arrivals, c.gaps); len(got) != c.unmatched {
 			t.Errorf("%s: %v have no gap record, want %d messages", c.name, got, c.unmatched)
@@ -362,13 +387,19 @@ func (s *site) checkLosses() {
 	arrivals := s.readArrivals()
 
 	var gaps map[string][]gapRecord
+	var restores int
 	var unexplained []string
 	for deadline := time.Now().Add(gapInterval + harness.Timeout); ; pause(s.t.Context(), 2*time.Second) {
-		gaps = s.readGaps()
+		gaps, restores = s.readGaps()
 		unexplained = s.unexplainedLosses(arrivals, gaps)
-		if len(unexplained) == 0 || !s.overflows || time.Now().After(deadline) {
+		awaitsRecords := (len(unexplained) > 0 && s.overflows) || restores < int(s.restores.Load())
+		if !awaitsRecords || time.Now().After(deadline) {
 			break
 		}
+	}
+
+	if want := int(s.restores.Load()); restores != want {
+		s.failf("%d gap records report a restore, want %d", restores, want)
 	}
 
 	for _, text := range unexplained {
@@ -382,7 +413,7 @@ func (s *site) checkLosses() {
 			}
 
 			isListed := func(a arrival) bool {
-				return a.birth == g.Birth && g.From+g.Unsure <= a.index && a.index <= g.To
+				return a.log == g.log && g.From+g.Unsure <= a.index && a.index <= g.To
 			}
 			if i := slices.IndexFunc(arrived, isListed); i >= 0 {
 				s.failf("the gap record %+v lists %+v, which has arrived", g, arrived[i])
@@ -433,8 +464,8 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 	}
 }
 
-// checkRepeats checks that the counters cover the duplicates that a restore has left in the cloud. Only a rule or an
-// mqtt route may cause any, and a publisher that resends the message that it had in flight.
+// checkRepeats checks that the counters cover the duplicates that a restore has left in the cloud, apart from the
+// message that a publisher had in flight. A duplicate has the same ID, unless a rule or an mqtt route has stored it anew.
 func (s *site) checkRepeats() {
 	if s.restores.Load() == 0 {
 		return // stream.arrived refuses every duplicate
@@ -446,6 +477,7 @@ func (s *site) checkRepeats() {
 	var all, byRoutes int
 	for _, st := range s.streams {
 		copies := map[int]int{}
+		ids := map[int]string{}
 		var repeated []arrival
 		for _, a := range arrivals[st.target] {
 			if a.Stream != st.name {
@@ -457,6 +489,13 @@ func (s *site) checkRepeats() {
 			if copies[a.N] > 1 && !resent {
 				repeated = append(repeated, a)
 			}
+
+			mayBeStoredAnew := st.filtered || st.rules != nil || a.N == st.rolledBack
+			if copies[a.N] > 1 && a.id != ids[a.N] && !mayBeStoredAnew {
+				s.failf("%s: message %d has arrived as %s and as %s", st.name, a.N, ids[a.N], a.id)
+			}
+
+			ids[a.N] = a.id
 		}
 
 		repeats := len(repeated)
@@ -465,19 +504,14 @@ func (s *site) checkRepeats() {
 		}
 
 		all += repeats
-		byRule := s.counters.sumOfRules(ruleRepeatedMetric, st)
-		if st.filtered {
-			byRoutes += max(repeats-byRule, 0)
-		} else if repeats > byRule {
-			s.failf("%s: the cloud has %d duplicates, but rules count only %d", st.name, repeats, byRule)
-		}
+		byRoutes += max(repeats-s.counters.sumOfRules(ruleRepeatedMetric, st), 0)
 	}
 
 	counted := s.counted(repeatedMetric, "uplink_possible_duplicates")
 	s.logf("the cloud has %d duplicates; rules count %d and the uplink %d",
 		all, s.counters.sum(ruleRepeatedMetric, ""), counted)
 	if byRoutes > counted {
-		s.failf("mqtt routes have sent %d duplicates, but the uplink counts only %d", byRoutes, counted)
+		s.failf("routes have sent %d duplicates, but the uplink counts only %d", byRoutes, counted)
 	}
 }
 

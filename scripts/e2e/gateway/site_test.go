@@ -137,6 +137,7 @@ type site struct {
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
 	restartDue atomic.Bool  // the configuration file has an edit that a reload refuses
 	restores   atomic.Int32 // backups that have replaced the data directory
+	restoredAt atomic.Int64 // the Unix milliseconds of the restore, or 0; a seed has at most one
 	starts     atomic.Int32 // broker processes
 	stops      atomic.Int32 // restarts with SIGTERM
 	diskTaken  atomic.Bool  // another program has filled the disk

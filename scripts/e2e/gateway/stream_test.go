@@ -56,6 +56,7 @@ type stream struct {
 	optional        []span // messages that need not arrive
 	priorityChanges []int  // the number of the latest message after each edit of the priority of its route
 	rolledBack      int    // the number of the latest message at the time of the latest restore
+	mayBeLate       bool   // the backup may have messages that an overflow has dropped before the restore
 	disconnect      func() // ends the connection of the local subscriber
 	acked           []int
 	receivers       []*receiver
@@ -326,7 +327,7 @@ func (st *stream) resume() {
 // rollBack records the restore of a backup that began after message n was sent. The backup may lack that message, all
 // later ones, and any message of a downlink. The local subscriber reconnects, because its position is ahead of the
 // backup.
-func (st *stream) rollBack(n int) {
+func (st *stream) rollBack(n int, overflows bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 
@@ -336,6 +337,7 @@ func (st *stream) rollBack(n int) {
 
 	st.optional = append(st.optional, span{n, st.sent})
 	st.rolledBack = st.sent
+	st.mayBeLate = overflows
 	if st.disconnect != nil {
 		st.disconnect()
 	}
@@ -408,8 +410,13 @@ func (st *stream) findDisorder(r *receiver) string {
 		slices.Sort(excuses)
 	}
 
-	arrival := map[int]int{} // positions in r.order, by number
-	for i, n := range r.order {
+	order := r.order
+	if r.name == "cloud" && st.mayBeLate {
+		order = withoutLate(order, st.rolledBack)
+	}
+
+	arrival := map[int]int{} // positions in order, by number
+	for i, n := range order {
 		arrival[n] = i
 	}
 
@@ -431,6 +438,41 @@ func (st *stream) findDisorder(r *receiver) string {
 	}
 
 	return ""
+}
+
+// withoutLate removes the messages that a restored store has sent after its original had dropped them and sent newer
+// ones. They are in order among themselves, and precede all messages above rolledBack.
+func withoutLate(order []int, rolledBack int) (rest []int) {
+	var newest, lastLate int
+	for _, n := range order {
+		if lastLate < n && n < newest && newest <= rolledBack {
+			lastLate = n
+			continue
+		}
+
+		newest = max(newest, n)
+		rest = append(rest, n)
+	}
+
+	return rest
+}
+
+func TestOrderCheckExcusesDroppedMessagesThatARestoreSendsFirst(t *testing.T) {
+	for _, c := range []struct {
+		name, receiver string
+		order          []int
+		ok             bool
+	}{
+		{"late", "cloud", []int{3, 1, 2, 4}, true},
+		{"late and out of order", "cloud", []int{3, 2, 1, 4}, false},
+		{"after a new message", "cloud", []int{3, 1, 4, 2}, false},
+		{"local subscriber", "subscriber", []int{3, 1, 2, 4}, false},
+	} {
+		st := &stream{acked: []int{1, 2, 3, 4}, rolledBack: 3, mayBeLate: true}
+		if disorder := st.findDisorder(&receiver{name: c.receiver, order: c.order}); (disorder == "") != c.ok {
+			t.Errorf("%s: got %q, want accepted = %v", c.name, disorder, c.ok)
+		}
+	}
 }
 
 func TestOrderCheckExcusesOneOvertakingForEachPriorityChange(t *testing.T) {

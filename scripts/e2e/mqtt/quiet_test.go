@@ -362,21 +362,31 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 		harness.Must(t, os.RemoveAll(s.dir))
 		mustRun(t, "restore", archive, "--dir", s.dir)
 	})
-	s.settle("a restore")
+
+	// The backlog of the backup is sent again. It is empty only if the backup fell between two readings.
+	s.settle("a restore", "uplink_possible_duplicates", "the store was restored", "from before a restore")
+	counted := int(s.device.MetricSum("wayside_uplink_repeated_total"))
+	s.run("status", "acknowledge")
+	s.check("the acknowledgement of the repeats")
 	want(t, "the restore in the history",
 		strings.Contains(strings.ToLower(s.run("history")), "restored from the backup"), true)
 	s.restart(func() {})
 	s.settle("a restart after the restore")
 
 	arrived := map[string]bool{}
+	var repeats []string
 	for payload := range strings.FieldsSeq(mustRun(t, "consume", "acme/plant/pump-7", "--from", "earliest",
 		"-n", fmt.Sprint(s.acknowledged.Load()-120),
 		"-c", filepath.Join(s.cloudDir, "wayside.yaml"))) {
 		if _, once := s.sentOnce.Load(payload); once && arrived[payload] {
-			t.Errorf("the reading %s is in the cloud twice", payload)
+			repeats = append(repeats, payload)
 		}
 
 		arrived[payload] = true
+	}
+
+	if len(repeats) > counted {
+		t.Errorf("the readings %v are in the cloud twice, but the restore has counted only %d", repeats, counted)
 	}
 }
 

@@ -22,9 +22,9 @@ import (
 // timeTolerance allows for a broker that is descheduled between reading the wall clock and the time since boot.
 const timeTolerance = 400 * time.Millisecond
 
-// An origin is the wayside property of a forwarded message: the incarnation ID of its queue, and its index.
+// An origin is the part of the wayside property that gap records name too: the lineage of the queue, and the index.
 type origin struct {
-	lineage string // the part of the ID that a restore keeps
+	lineage string
 	index   int
 }
 
@@ -138,9 +138,10 @@ func (c *queueCloud) add(m pulsar.Message, readings []*reading) error {
 		return fmt.Errorf("it has arrived after reading %d", c.next[r.level]-1)
 	}
 
-	birth, text, _ := strings.Cut(m.Properties()["wayside"], ":")
+	lineage, rest, _ := strings.Cut(m.Properties()["wayside"], ".")
+	_, text, _ := strings.Cut(rest, ":")
 	index, err := strconv.Atoi(text)
-	c.arrived[n] = origin{edge.Lineage(birth), index}
+	c.arrived[n] = origin{lineage, index}
 	c.next[r.level] = n + 1
 
 	return err
@@ -195,7 +196,7 @@ func (s *queueSite) droppedOrigins() map[origin]bool {
 }
 
 // checkGapRecords checks that the gap records list exactly the dropped readings, apart from those that they call
-// unsure.
+// unsure, and that each restore has one record.
 func (s *queueSite) checkGapRecords() {
 	const gapInterval = time.Minute
 	ctx, cancel := context.WithTimeout(s.t.Context(), gapInterval+harness.Timeout)
@@ -212,10 +213,12 @@ func (s *queueSite) checkGapRecords() {
 		mayBeUnsure[o] = s.sensor.readings[n].mayBeUnsure
 	}
 
-	for unlisted := maps.Clone(dropped); len(unlisted) > 0 || s.cloud.gaps.HasNext(); {
+	restores := 0
+	for unlisted := maps.Clone(dropped); len(unlisted) > 0 || restores < s.restores || s.cloud.gaps.HasNext(); {
 		m, err := s.cloud.gaps.Next(ctx)
 		if err != nil {
-			s.t.Fatalf("%d dropped readings are in no gap record: %v", len(unlisted), err)
+			s.t.Fatalf("%d dropped readings and %d restores are in no gap record: %v",
+				len(unlisted), s.restores-restores, err)
 		}
 
 		var gap struct {
@@ -224,6 +227,11 @@ func (s *queueSite) checkGapRecords() {
 		}
 		harness.Must(s.t, json.Unmarshal(m.Payload(), &gap))
 		s.t.Logf("gap record: %+v", gap)
+		if gap.Reason == "restored" && restores < s.restores {
+			restores++
+			continue
+		}
+
 		if gap.Reason != "full" || gap.Messages != gap.To-gap.From+1 {
 			s.t.Error("the gap record has a wrong reason or count")
 		}

@@ -89,7 +89,7 @@ type queueSite struct {
 	crashesPerPhase   int
 	round, roundStart int // roundStart is the number of the round's first reading
 
-	kills, powerCuts, unsyncedCuts, drainCrashes int
+	kills, powerCuts, unsyncedCuts, drainCrashes, restores int
 }
 
 func startQueueSite(t *testing.T) *queueSite {
@@ -256,6 +256,7 @@ func (s *queueSite) restoreAfter(meanwhile func()) {
 	s.broker.Kill()
 	harness.Run(s.t, "restore", archive, "--force", "--only", "data", "--data", s.data).
 		Want(s.t, harness.ExitOK, harness.Any, harness.Any)
+	s.restores++
 
 	for n := s.roundStart; n < len(s.sensor.readings); n++ {
 		s.sensor.readings[n].inBackup = n < backupEnd

@@ -1,5 +1,5 @@
 // Package upgrade checks that the built broker opens the data directories of earlier builds with nothing lost or
-// repeated.
+// repeated. Only a copy of a directory sends its unconfirmed messages again.
 //
 // Each archive in testdata is named after its on-disk format and the commit that wrote it. It holds the directory of a
 // gateway that was killed while the cloud's receipts were lost, and that of the second Wayside that was its cloud. The

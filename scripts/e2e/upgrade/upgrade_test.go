@@ -105,6 +105,7 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 			t.Run(filepath.Base(archive)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				s := extractSite(t, archive)
+				s.isCopy = c.copied
 				if !c.copied {
 					s.eraseFingerprint()
 				}
@@ -289,6 +290,7 @@ type site struct {
 	dir            string
 	gateway, cloud *harness.Broker
 	mqtt, kafka    string // the gateway's addresses
+	isCopy         bool   // the gateway recognizes its directory as a copy
 }
 
 // The last reading belongs to a later period, and so closes the rule's window.
@@ -389,7 +391,12 @@ func (s *site) verify() {
 
 	for _, topic := range cloudTopics() {
 		consumer := harness.NewConsumer(s.t, s.cloud.Client(), topic, "reader")
-		s.expect("the cloud's "+topic, 0, total, harness.Receive(s.t, consumer, total))
+		got := harness.Receive(s.t, consumer, total)
+		if s.isCopy {
+			got = s.withoutRepeats(consumer, got)
+		}
+
+		s.expect("the cloud's "+topic, 0, total, got)
 		consumer.Close()
 	}
 
@@ -400,6 +407,19 @@ func (s *site) verify() {
 	if line := harness.FindLine(s.gateway.Log(), `"level":"ERROR"`); line != "" {
 		s.t.Errorf("the broker logged: %s", line)
 	}
+}
+
+// withoutRepeats checks that a copy has sent its backlog again, although the cloud had the first of those messages. It
+// removes these from got, and receives as many more.
+func (s *site) withoutRepeats(consumer pulsar.Consumer, got []string) []string {
+	repeats := slices.Index(got[forwarded+1:], got[forwarded]) + 1
+	if repeats == 0 {
+		s.t.Errorf("the copy has not sent its backlog again: %v", got)
+	}
+
+	s.expect("the cloud", forwarded, forwarded+repeats, got[forwarded:][:repeats])
+
+	return append(slices.Delete(got, forwarded, forwarded+repeats), harness.Receive(s.t, consumer, repeats)...)
 }
 
 // run runs a command against the gateway, and returns its output.
