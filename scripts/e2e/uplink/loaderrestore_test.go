@@ -104,6 +104,12 @@ func (s *loaderSite) check(repeats int, gapReasons ...string) (times map[string]
 		s.t.Errorf("the cloud has %d repeats, want %d", received-len(s.surviving), repeats)
 	}
 
+	var reused []struct{ ID string }
+	s.loader.query(&reused, "SELECT id FROM readings GROUP BY id HAVING count(*) > 1")
+	if len(reused) > 0 {
+		s.t.Errorf("different readings have the IDs %v", reused)
+	}
+
 	var gaps []struct{ Reason string }
 	s.loader.query(&gaps, "SELECT reason FROM gaps ORDER BY time")
 	var reasons []string
@@ -151,6 +157,36 @@ func TestCloudLoaderAfterTwoRestoresOfOneBackup(t *testing.T) {
 	s.wantMissing(
 		missingLine("unknown", times[original[9]], times[first[0]], "restored"),
 		missingLine("unknown", times[first[19]], times[second[0]], "restored"))
+}
+
+func TestCloudLoaderAfterARestoreOfACompressedBacklog(t *testing.T) {
+	s := newLoaderSite(t)
+	const rounds, perRound = 10, 200
+	for range rounds {
+		var payloads []string
+		for i := range perRound {
+			payloads = append(payloads, fmt.Sprintf("%0200d", len(s.surviving)+i))
+		}
+
+		s.publish("tele/boiler", payloads...)
+		s.surviving = append(s.surviving, payloads...)
+	}
+
+	// The stop closes the open batch, whose readings a restore would queue again with new IDs.
+	s.publish("local/marker", "1")
+	s.Stop()
+	s.backUp()
+	s.start()
+	s.forward(10)
+
+	s.replaceCard()
+	s.forward(20)
+
+	const repeats = backlogSize + rounds*perRound
+	s.check(repeats, "restored")
+	if counted := int(s.MetricSum("wayside_uplink_repeated_total")); counted != repeats {
+		t.Errorf("the gateway counts %d repeats, want %d", counted, repeats)
+	}
 }
 
 func TestCloudLoaderAfterARestoreWhoseProducerIsForgotten(t *testing.T) {
