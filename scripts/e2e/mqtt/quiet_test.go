@@ -22,6 +22,7 @@ import (
 	paho "github.com/eclipse/paho.mqtt.golang"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/uplink/api"
 )
 
 // quietSite is the tutorial's device with 30 sensors. Its cloud is a second Wayside, with TLS and a token.
@@ -203,6 +204,19 @@ func (s *quietSite) warnings() (all []string) {
 	return all
 }
 
+// countedRepeats returns the messages that the uplink counts as possible repeats.
+func (s *quietSite) countedRepeats() (n int) {
+	var status struct{ Sections struct{ Uplink api.Status } }
+	_, body := s.get(harness.StatusPath)
+	harness.Must(s.t, json.Unmarshal([]byte(body), &status))
+
+	for _, topic := range status.Sections.Uplink.Topics {
+		n += int(topic.Repeated)
+	}
+
+	return n
+}
+
 // check fails for each warning in health or in the new lines of the log, unless it contains one of the expected texts.
 func (s *quietSite) check(step string, expected ...string) {
 	s.t.Helper()
@@ -365,7 +379,7 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 
 	// The backlog of the backup is sent again. It is empty only if the backup fell between two readings.
 	s.settle("a restore", "uplink_possible_duplicates", "the store was restored", "from before a restore")
-	counted := int(s.device.MetricSum("wayside_uplink_repeated_total"))
+	counted := s.countedRepeats()
 	s.run("status", "acknowledge")
 	s.check("the acknowledgement of the repeats")
 	want(t, "the restore in the history",
