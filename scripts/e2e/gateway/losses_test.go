@@ -167,8 +167,8 @@ type origin struct {
 	index int
 }
 
-// logOf names the topic or queue of a lineage in the store that has sent m. The original and the restored store give the
-// same indexes to different messages.
+// logOf names the topic or queue of a lineage in the store that has sent m. The original and the restored store give
+// the same indexes to different messages.
 func (s *site) logOf(lineage string, m pulsar.Message) string {
 	if at := s.restoredAt.Load(); at != 0 && m.PublishTime().UnixMilli() >= at {
 		return "restored " + lineage
@@ -465,7 +465,8 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 }
 
 // checkRepeats checks that the counters cover the duplicates that a restore has left in the cloud, apart from the
-// message that a publisher had in flight. A duplicate has the same ID, unless a rule or an mqtt route has stored it anew.
+// message that a publisher had in flight. A duplicate has the same ID, unless a rule or an mqtt route has stored it
+// anew.
 func (s *site) checkRepeats() {
 	if s.restores.Load() == 0 {
 		return // stream.arrived refuses every duplicate

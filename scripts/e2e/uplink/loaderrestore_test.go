@@ -13,8 +13,8 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A loaderSite is a gateway on an SD card, whose mqtt route leads to a loader. A pause stands for an outage, so that the
-// gateway can go on in the same run after a backup.
+// A loaderSite is a gateway on an SD card, whose mqtt route leads to a loader. A pause stands for an outage, so that
+// the gateway can go on in the same run after a backup.
 type loaderSite struct {
 	*backedUpGateway
 	loader *loader
