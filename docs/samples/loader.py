@@ -52,7 +52,8 @@ def store_reading(db, message):
     parts = re.fullmatch(r"(\w+)\.\w+:(\d{1,18})", origin)  # LINEAGE.RUN:INDEX
     lineage, index = (parts[1], int(parts[2])) if parts else (None, None)
     digest = hashlib.sha256(hashlib.sha256(key.encode()).digest() + payload).digest()
-    row = (origin, digest, properties.get("wayside.edge"), lineage, index, message.event_timestamp(), key, payload)
+    time = min(message.event_timestamp(), 2**63 - 1)  # the largest integer of SQLite
+    row = (origin, digest, properties.get("wayside.edge"), lineage, index, time, key, payload)
     db.execute("INSERT OR IGNORE INTO readings VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
 
