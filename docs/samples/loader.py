@@ -103,6 +103,8 @@ parser.add_argument("--ca-file")
 parser.add_argument("--once", action="store_true", help="exit when no message has arrived for two seconds")
 parser.add_argument("--missing", action="store_true", help="print what is missing and when (UTC), and exit")
 args = parser.parse_args()
+if args.missing and not Path(args.database).exists():
+    parser.error(f"{args.database} does not exist")
 
 db = sqlite3.connect(args.database)
 db.executescript(SCHEMA)
