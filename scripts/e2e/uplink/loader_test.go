@@ -165,7 +165,9 @@ func (l *loader) send(p pulsar.Producer, index int, key, payload string) {
 		Payload:    []byte(payload),
 		Properties: map[string]string{"wayside": fmt.Sprint("5f0c5f0c.run:", index)},
 	}
-	p.SendAsync(l.t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {}) // the table shows a failure
+
+	// The table shows a failure.
+	p.SendAsync(l.t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 }
 
 func TestCloudLoaderSurvivesKills(t *testing.T) {
