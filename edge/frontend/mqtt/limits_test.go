@@ -1,7 +1,6 @@
 package mqtt_test
 
 import (
-	"context"
 	"encoding/binary"
 	"slices"
 	"strconv"
@@ -99,35 +98,28 @@ func TestUnknownPacketIdentifiersAreTolerated(t *testing.T) {
 	})
 }
 
-func TestTooManyUnreleasedMessagesDisconnect(t *testing.T) {
-	b, s := startScene(t, V5)
-	c := s.client()
-	limit, _ := c.Connack.Properties.Get(ReceiveMaximum)
-	messages := s.numbered("a", int(limit.Int)+1, 2)
-	c.Send(messages[:limit.Int/2]...)
+// Node-RED does this when it deploys many retained values.
+func TestUnreleasedMessagesMayExceedReceiveMaximum(t *testing.T) {
+	eachVersion(t, func(b *testBroker, s *scene) {
+		c := s.client()
+		consumer := b.consume()
+		messages := s.numbered("a", 2000, 2)
+		c.Send(messages...)
 
-	for _, m := range messages[:limit.Int/2] {
-		c.ExpectAck(PUBREC, m.ID)
-	}
+		for _, m := range messages {
+			c.ExpectAck(PUBREC, m.ID)
+		}
 
-	b.memory.Hold() // messages that still await their PUBREC count too
-	c.Send(messages[limit.Int/2 : limit.Int]...)
-	c.Ping()
-	reason := s.closes(c, messages[limit.Int].Encode(s.v))
-	s.require(reason == 0x93, "reason %#x, want Receive Maximum exceeded", reason)
-}
+		for _, m := range messages {
+			c.Send(Packet{Type: PUBREL, ID: m.ID})
+		}
 
-func TestStopDoesNotWaitForClientThatExceededReceiveMaximum(t *testing.T) {
-	b, s := startScene(t, V5)
-	c := s.client()
-	limit, _ := c.Connack.Properties.Get(ReceiveMaximum)
-	c.Send(s.numbered("a", int(limit.Int)+1, 2)...)
-	c.ExpectClosed() // the client leaves its own side open, so the server would read on for 5 seconds
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
-	defer cancel()
+		for _, m := range messages {
+			c.ExpectAck(PUBCOMP, m.ID)
+		}
 
-	b.check(b.server.Close(ctx))
-	b.check(ctx.Err())
+		consumer.expect(messages...)
+	})
 }
 
 func TestSessionLimitRefusesOnlyNewPersistentSessions(t *testing.T) {

@@ -291,13 +291,8 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 		return false
 	}
 
-	if exactlyOnce && c.sock.version == packet.V5 && sess.unreleased() >= maxInflight {
-		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released",
-			maxInflight))
-		return false
-	}
-
-	if exactlyOnce && len(sess.received) >= maxInflight { // before 5.0, only memory limits their number
+	// Only memory limits their number, because MQTT.js and paho ignore the server's Receive Maximum.
+	if exactlyOnce && len(sess.received) >= maxInflight {
 		if err := sess.reserve(packetIDBytes, "a QoS 2 message that is not released"); err != nil {
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
 			return false
@@ -313,21 +308,6 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	sess.unanswered[p.packetID] = p
 
 	return true
-}
-
-// unreleased returns the number of inbound QoS 2 messages that have no PUBREL yet. Below maxInflight
-// it may be too high.
-func (sess *session) unreleased() int {
-	n := len(sess.received) + len(sess.unanswered)
-	if n >= maxInflight {
-		for _, p := range sess.unanswered {
-			if p.qos != 2 {
-				n--
-			}
-		}
-	}
-
-	return n
 }
 
 // answerLocked sends PUBACK or PUBREC for p, after the answers to all earlier publishes (MQTT-4.6.0-2).

@@ -349,7 +349,6 @@ func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
 	for c := range s.conns {
 		c.closeLocked(errShutdown)
-		_ = c.nc.SetReadDeadline(time.Now().Add(lingerTimeout)) // one that was closed before may have longLinger
 	}
 
 	s.mu.Unlock()

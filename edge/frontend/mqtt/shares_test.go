@@ -236,15 +236,16 @@ func TestOneConnectionCannotTakeAllRetainedSpace(t *testing.T) {
 }
 
 func TestUnreleasedPacketIDsAreCharged(t *testing.T) {
-	const ids = 3000
-	b, s := startScene(t, V311)
-	c := s.client()
-	before := b.broker.Memory().Objects().Used()
+	eachVersion(t, func(b *testBroker, s *scene) {
+		const ids = 3000
+		c := s.client()
+		before := b.broker.Memory().Objects().Used()
 
-	for id := range uint16(ids) {
-		c.Send(Packet{Type: PUBLISH, Topic: "t", QoS: 2, ID: id + 1})
-		c.ExpectAck(PUBREC, id+1)
-	}
+		for id := range uint16(ids) {
+			c.Send(Packet{Type: PUBLISH, Topic: "t", QoS: 2, ID: id + 1})
+			c.ExpectAck(PUBREC, id+1)
+		}
 
-	b.eventually("the charge", func() bool { return b.broker.Memory().Objects().Used()-before >= 2*ids })
+		b.eventually("the charge", func() bool { return b.broker.Memory().Objects().Used()-before >= 2*ids })
+	})
 }
