@@ -28,8 +28,8 @@ func TestRefusedTopicWaits(t *testing.T) {
 	fx.publish("in-b", 0, 5)
 	fx.expect("out-b", 5)
 	s := fx.status("in-a", inState(api.Refused))
-	if s.Reason != "the cloud does not allow producing to this topic (injected error)" ||
-		s.Backlog != 5 || s.OldestAge < 0 {
+	if s.Reason != "the cloud does not allow producing to this topic (injected error); "+
+		"a permission is missing, or the token may be revoked" || s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
 

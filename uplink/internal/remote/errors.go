@@ -192,9 +192,13 @@ func DescribeError(err error, hint string) string {
 		text = "the cloud answers with " + name
 	}
 
+	if text != "" && message != "" {
+		text = fmt.Sprintf("%s (%s)", text, message)
+	}
+
 	switch {
-	case text != "" && message != "":
-		return fmt.Sprintf("%s (%s)", text, message)
+	case cmp.Or(name, err.Error()) == "AuthorizationError": // a token is revoked by removing its role's permissions
+		return text + "; a permission is missing, or the token may be revoked"
 	case text != "":
 		return text
 	case errors.Is(err, os.ErrDeadlineExceeded): // a request on a Conn

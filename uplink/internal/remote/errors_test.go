@@ -63,8 +63,10 @@ func TestClassify(t *testing.T) {
 			"the cloud is not ready (loading)",
 		},
 		{errors.New("server error: AuthorizationError: Client is not authorized to Produce"), ClassRefused,
-			"the cloud does not allow producing to this topic (Client is not authorized to Produce)"},
-		{errors.New("AuthorizationError"), ClassRefused, "the cloud does not allow producing to this topic"},
+			"the cloud does not allow producing to this topic (Client is not authorized to Produce); " +
+				"a permission is missing, or the token may be revoked"},
+		{errors.New("AuthorizationError"), ClassRefused,
+			"the cloud does not allow producing to this topic; a permission is missing, or the token may be revoked"},
 		{
 			errors.New("server error: TopicNotFound: "),
 			ClassRefused,
