@@ -1,6 +1,7 @@
 package mqtt_test
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -94,6 +95,19 @@ func TestBacklogThatCannotBeQueuedIsKeptOrCounted(t *testing.T) {
 	b.settings.wrap = func(store edge.Store) edge.Store { return fullQueues{store} }
 	b.restart(s)
 	s.require(b.server.Stats().Dropped.Unroutable == 1, "stats: %+v", b.server.Stats())
+}
+
+func TestExclusiveProducerCannotBlockPublishes(t *testing.T) {
+	b, s := startScene(t, V5)
+	s.publish(s.message("a", "before", 1))
+	log, err := b.broker.Open(t.Context(), b.settings.mqtt.Topic, true)
+	b.check(err)
+
+	for _, mode := range []edge.AccessMode{edge.AccessExclusive, edge.AccessWait, edge.AccessFence} {
+		_, err := inproc.NewProducer(t.Context(), b.broker, log, edge.ProducerOptions{Access: mode}, inproc.Peer{})
+		s.require(errors.Is(err, edge.ErrNotAllowed), "access mode %d: got %v, want a refusal", mode, err)
+		s.publish(s.message("a", "after", 1))
+	}
 }
 
 func TestHealthReportsATopicThatRefusesPublishes(t *testing.T) {
