@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -60,6 +61,26 @@ func TestBuiltOverflowNamesThePublisherAlsoAfterARestart(t *testing.T) {
 	s.run("uplink", "resume")
 	s.arrived("out")
 	s.awaitPublisher("uplink_messages_lost", `MQTT topic "home/loop"`)
+}
+
+func TestBuiltOverflowBlamesNoneOfEqualPublishers(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute+"\nstorage: {quota: 4MiB, when_full: drop-oldest}")
+	s.run("uplink", "pause")
+
+	for range 20 {
+		for plug := range 10 {
+			s.publish(noise("home/plug-"+strconv.Itoa(plug), 1)[0])
+		}
+	}
+
+	harness.Eventually(t, "a loss", func() bool { return s.problem("uplink_messages_lost").Message != "" })
+
+	for _, code := range []string{"uplink_messages_lost", "quota_nearly_full"} {
+		if text := s.problem(code).Message; strings.Contains(text, "largest recent publisher") {
+			t.Errorf("%s blames one plug: %s", code, text)
+		}
+	}
 }
 
 func TestBuiltOverflowIsOneProblemWithOneCount(t *testing.T) {
@@ -120,14 +141,14 @@ mqtt: {mappings: [{filter: home/preview, store_qos0: false}]}`)
 
 	s.awaitPublisher(code, "topic persistent://public/default/meter-pulsar")
 
-	for _, m := range noise("", 100) {
+	for _, m := range noise("", 200) {
 		s.wayside.Request(t, http.MethodPost, "/publish/meter-http?key=a", string(m.Payload))
 	}
 
 	s.awaitPublisher(code, `message key "a" of topic persistent://public/default/meter-http`)
 
 	kafka := s.kafkaClient()
-	for _, m := range noise("", 110) {
+	for _, m := range noise("", 440) {
 		record := &kgo.Record{Topic: "mqtt", Key: []byte("home/kafka"), Value: m.Payload}
 		harness.Must(t, kafka.ProduceSync(t.Context(), record).FirstErr())
 	}

@@ -15,6 +15,9 @@ import (
 // maxPublisherKey is the length in bytes at which the key of a publisher is shortened.
 const maxPublisherKey = 100
 
+// minPublisherLead is the least ratio of a publisher's bytes to those of the next at which it is named.
+const minPublisherLead = 2
+
 // namePublisher adds the largest recent publisher to a problem that too much input can cause. Only publishers that
 // contribute to the problem count: a camera that no route selects does not spend the data cap. st may be nil.
 // nameHolders does the same for the problems about space.
@@ -57,10 +60,10 @@ func (s *server) isForwarded(p activity.Publisher) bool {
 		slices.ContainsFunc(s.uplink.InitialSubscriptions(p.Topic), isFromRoute)
 }
 
-// describeLargestPublisher returns a sentence to append to a message, or "" if no publisher is selected.
+// describeLargestPublisher returns a sentence to append to a message, or "" if no selected publisher stands out.
 func (s *server) describeLargestPublisher(selects func(activity.Publisher) bool) string {
 	p, lead, found := s.activity.LargestPublisher(selects)
-	if !found {
+	if !found || lead < minPublisherLead {
 		return ""
 	}
 
