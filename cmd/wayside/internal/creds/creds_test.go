@@ -257,3 +257,17 @@ func TestChangedAddressIsToldFromAnAdditionalNetwork(t *testing.T) {
 		}
 	}
 }
+
+func TestRenamedHostIsReportedOnlyIfRenewingHelps(t *testing.T) {
+	c := &x509.Certificate{Issuer: pkix.Name{CommonName: CAPrefix + "pump"}, DNSNames: []string{"pump.local", "pump"}}
+	for name, want := range map[string]bool{"pump": false, "Pump": false, "boiler": true, "(none)": false, "": false} {
+		if got := UncoveredName(c, name); (got != "") != want {
+			t.Errorf("%q: got %q", name, got)
+		}
+	}
+
+	c.Issuer.CommonName = "another CA"
+	if got := UncoveredName(c, "boiler"); got != "" {
+		t.Errorf("a certificate that init has not issued: got %q", got)
+	}
+}

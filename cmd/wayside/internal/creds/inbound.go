@@ -183,6 +183,17 @@ func RenewAdvice(certFile string) string {
 	return "run " + edge.CommandLine("wayside init --renew --dir", filepath.Dir(certFile))
 }
 
+// UncoveredName reports that the gateway has been renamed to hostName since wayside init has issued c, or returns "".
+func UncoveredName(c *x509.Certificate, hostName string) string {
+	renewingHelps := strings.HasPrefix(c.Issuer.CommonName, CAPrefix) && host.IsValid(hostName)
+	if !renewingHelps || c.VerifyHostname(hostName) == nil {
+		return ""
+	}
+
+	return "the server certificate does not cover this gateway's host name " + hostName +
+		", so clients that use it reject the broker"
+}
+
 // UncoveredAddress reports that the gateway's address has changed since wayside init has issued c, or returns "". An
 // additional network, such as that of a VPN, is no such change.
 func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {

@@ -60,8 +60,12 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 			NotAfter:    c.NotAfter,
 		})
 		d.checkCertificateHost(c)
-		if text := creds.UncoveredAddress(c, host.Networks()); text != "" {
-			d.report(Warn, "certificate", text, creds.RenewAdvice(d.TLS.CertFile))
+
+		hostName, _ := os.Hostname() // an empty name is skipped
+		for _, text := range []string{creds.UncoveredName(c, hostName), creds.UncoveredAddress(c, host.Networks())} {
+			if text != "" {
+				d.report(Warn, "certificate", text, creds.RenewAdvice(d.TLS.CertFile))
+			}
 		}
 	}
 }

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -111,4 +113,11 @@ func Networks() (networks []*net.IPNet) {
 	}
 
 	return networks
+}
+
+// IsValid reports whether s is an IP address or a DNS name.
+func IsValid(s string) bool {
+	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
+	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
+	return net.ParseIP(s) != nil || (isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != "")
 }

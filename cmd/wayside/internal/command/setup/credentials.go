@@ -13,7 +13,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -198,19 +197,12 @@ func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 	}
 
 	for _, name := range all {
-		if name = strings.ToLower(name); isHost(name) && !slices.Contains(hosts, name) {
+		if name = strings.ToLower(name); host.IsValid(name) && !slices.Contains(hosts, name) {
 			hosts = append(hosts, name)
 		}
 	}
 
 	return hosts
-}
-
-// isHost reports whether s is an IP address or a DNS name.
-func isHost(s string) bool {
-	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
-	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
-	return net.ParseIP(s) != nil || (isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != "")
 }
 
 func encode(chain ...*x509.Certificate) (text []byte) {
