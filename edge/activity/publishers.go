@@ -27,7 +27,7 @@ func (v volume) aged(then, now time.Duration) volume {
 type Publisher struct {
 	Topic edge.TopicName
 	MQTT  bool
-	// Key is the MQTT topic name. For another topic, it is the message key that has most of the bytes, or "".
+	// Key is the MQTT topic name. For another topic, it is the message key that has two thirds of the bytes, or "".
 	Key string
 }
 
@@ -81,7 +81,7 @@ func (tr *Tracker) topicVolumes() map[edge.TopicName]volume {
 	return volumes
 }
 
-// dominantKey returns the key that has more than half of a topic's volume, or "".
+// dominantKey returns the key that has more than two thirds of a topic's volume, or "".
 func (tr *Tracker) dominantKey(name edge.TopicName) (key string) {
 	tr.mu.Lock()
 	t := tr.topics[name]
@@ -90,11 +90,11 @@ func (tr *Tracker) dominantKey(name edge.TopicName) (key string) {
 		return ""
 	}
 
-	half := t.volume.aged(t.lastSeen, tr.now()) / 2
+	twoThirds := t.volume.aged(t.lastSeen, tr.now()) / 3 * 2
 	tr.mu.Unlock()
 
 	tr.each(t.scope, nil, func(k *Key) {
-		if k.volume > half {
+		if k.volume > twoThirds {
 			key = k.Label()
 		}
 	})

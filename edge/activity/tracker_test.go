@@ -227,6 +227,12 @@ func TestLargestPublisherIsRankedByRecentBytes(t *testing.T) {
 	f.time += 24 * time.Hour
 	f.observe(orders, 1, f.single("k", "v"))
 	wantLargest(Publisher{Topic: orders, Key: "k"})
+
+	for _, key := range []string{"k", "k", "j", "j"} { // a small lead is not enough
+		f.observe(orders, 1, f.single(key, "v"))
+	}
+
+	wantLargest(Publisher{Topic: orders})
 }
 
 func TestMemoryIsBounded(t *testing.T) {
