@@ -185,7 +185,7 @@ func RenewAdvice(certFile string) string {
 
 // UncoveredName reports that the gateway has been renamed to hostName since wayside init has issued c, or returns "".
 func UncoveredName(c *x509.Certificate, hostName string) string {
-	renewingHelps := strings.HasPrefix(c.Issuer.CommonName, CAPrefix) && host.IsValid(hostName)
+	renewingHelps := strings.HasPrefix(c.Issuer.CommonName, CAPrefix) && host.IsNameOrAddress(hostName)
 	if !renewingHelps || c.VerifyHostname(hostName) == nil {
 		return ""
 	}

@@ -115,8 +115,8 @@ func Networks() (networks []*net.IPNet) {
 	return networks
 }
 
-// IsValid reports whether s is an IP address or a DNS name.
-func IsValid(s string) bool {
+// IsNameOrAddress reports whether s is an IP address or a DNS name.
+func IsNameOrAddress(s string) bool {
 	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
 	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
 	return net.ParseIP(s) != nil || (isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != "")

@@ -197,7 +197,7 @@ func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 	}
 
 	for _, name := range all {
-		if name = strings.ToLower(name); host.IsValid(name) && !slices.Contains(hosts, name) {
+		if name = strings.ToLower(name); host.IsNameOrAddress(name) && !slices.Contains(hosts, name) {
 			hosts = append(hosts, name)
 		}
 	}

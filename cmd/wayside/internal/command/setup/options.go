@@ -153,7 +153,7 @@ func (o *options) check() error {
 	}
 
 	for _, name := range o.hosts {
-		if !host.IsValid(name) {
+		if !host.IsNameOrAddress(name) {
 			return command.Invalid("--host "+name, "expected a DNS name or an IP address, without a port")
 		}
 	}
