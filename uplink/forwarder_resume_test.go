@@ -269,10 +269,17 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 			return []fakeAnswer{answerNothing, answerLoss}[random.IntN(2)]
 		}
 	})
+
+	// A cursor that crashes before its first contact counts possible repeats, because the age of its sends is unknown.
 	topics := []string{"in-a", "in-b", "in-c"}
+	for _, topic := range topics {
+		fx.publish(topic, 0, 1)
+		fx.awaitDrained(topic)
+	}
+
 	for round := range 4 {
 		for _, topic := range topics {
-			fx.publish(topic, 50*round, 50*round+10)
+			fx.publish(topic, max(50*round, 1), 50*round+10)
 			fx.batch(topic, 50*round+10, 50*round+50)
 		}
 
