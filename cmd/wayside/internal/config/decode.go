@@ -52,6 +52,8 @@ type decoder struct {
 	origins map[string]origin // has the path of every value that was set
 	errs    []FieldError
 
+	isFile         bool // the source adds to joinedLists and to namespaces, which a flag or a variable replaces
+	skipsLists     bool // the source's joinedLists are ignored
 	literalSecrets bool // the source is an environment variable, which may hold a secret itself
 }
 
@@ -150,6 +152,7 @@ func tags(kind setting.Kind) []string {
 func (d *decoder) readKey(n *yaml.Node, path string, k setting.Key) {
 	v := k.Value
 	switch {
+	case d.skipsLists && isInJoinedList(path):
 	case v.Kind == setting.KindIgnored, d.refuseAnchor(n, path):
 	case d.startsWithTag(n):
 		d.report(n, path, "a value that starts with ! needs quotes")
@@ -174,19 +177,22 @@ func (d *decoder) readKey(n *yaml.Node, path string, k setting.Key) {
 // readValue decodes a node that has the right tag.
 func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 	v := k.Value
-	if v.Reset != nil {
+	if v.Reset != nil && !d.addsTo(path) {
 		v.Reset()
-		maps.DeleteFunc(d.origins, func(p string, _ origin) bool {
-			return strings.HasPrefix(p, path+"[") || strings.HasPrefix(p, path+".")
-		})
+		maps.DeleteFunc(d.origins, func(p string, _ origin) bool { return isBelow(p, path) })
 	}
 
 	d.origins[path] = origin{d, n}
 	switch v.Kind {
 	case setting.KindList:
+		first := 0
+		if v.Members != nil { // A component that the build lacks has none.
+			first = len(v.Members())
+		}
+
 		for i, item := range n.Content {
 			element, add := v.New("")
-			d.readKey(item, fmt.Sprintf("%s[%d]", path, i), setting.Key{Value: element})
+			d.readKey(item, fmt.Sprintf("%s[%d]", path, first+i), setting.Key{Value: element})
 			add()
 		}
 	case setting.KindMap:
@@ -218,6 +224,17 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 			d.report(n, path, "%v", err)
 		}
 	}
+}
+
+// addsTo reports whether the entries at path are added to those of an earlier file, instead of replacing them.
+func (d *decoder) addsTo(path string) bool {
+	_, isSet := d.origins[path]
+	return d.isFile && isSet && (path == "namespaces" || slices.Contains(joinedLists, path))
+}
+
+// isBelow reports whether path leads into the list, map or group at parent.
+func isBelow(path, parent string) bool {
+	return strings.HasPrefix(path, parent+"[") || strings.HasPrefix(path, parent+".")
 }
 
 var envReference = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)

@@ -1,10 +1,14 @@
 // Package config defines, loads and validates the broker's configuration.
 //
-// [Load] starts from [Default], overlays a YAML file, environment variables and command-line
+// [Load] starts from [Default], overlays a YAML file, its drop-ins, environment variables and command-line
 // overrides in that order, and returns a [Loaded]: the [Config] together with the position at which
 // each value was set. It continues after an error, so that one run reports every mistake with its
 // line, its column and, for an unknown key, a suggestion. Validation across keys runs only after
 // all keys have been decoded.
+//
+// The drop-ins of NAME.yaml are the files NAME.d/*.yaml, in name order. A later value replaces an earlier
+// one, except that each file adds to the lists rules, expect, uplink.routes and uplink.downlinks, and that
+// each entry of namespaces is a value of its own.
 //
 // Each key is declared once, as a [setting.Key]: those of the core in this package, next to their
 // fields, and those of a component in its own package. Decoding, --set, the WAYSIDE_* variables,

@@ -24,7 +24,7 @@ func FuzzConfig(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		cfg := Loaded{Config: Default(), origins: map[string]origin{}}
 		d := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: cfg.origins}
-		if d.readText(&cfg.Config, []byte(text)) == nil && len(d.errs) == 0 {
+		if isEmpty := d.readText(&cfg.Config, text); !isEmpty && len(d.errs) == 0 {
 			d.errs = cfg.locate(cfg.validate())
 			cfg.StaticPolicies()
 		}

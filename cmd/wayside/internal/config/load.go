@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strings"
 
@@ -41,8 +42,9 @@ type Override struct {
 
 // Input is what a configuration is loaded from, apart from the environment.
 type Input struct {
-	File      string     `json:"file"` // only for messages; empty if there is none
-	Text      string     `json:"yaml"` // the content of the file
+	File      string     `json:"file"`              // only for messages; empty if there is none
+	Text      string     `json:"yaml"`              // the content of the file
+	DropIns   []DropIn   `json:"dropIns,omitempty"` // in the order in which they are applied
 	Overrides []Override `json:"overrides,omitempty"`
 }
 
@@ -59,25 +61,50 @@ type Loaded struct {
 	perUser bool // Storage.Path is the per-user default, whose parents are created on demand
 }
 
-// Load applies file, unless it is empty, then the WAYSIDE_* environment variables, and then
+// Load applies file, unless it is empty, then its drop-ins, then the WAYSIDE_* environment variables, and then
 // overrides to the defaults. The error is an *exit.Error that lists every problem.
 func Load(file string, overrides []Override, lookupEnv func(string) (string, bool)) (Loaded, error) {
-	in := Input{File: file, Overrides: overrides}
-	if file != "" {
-		data, err := readBounded(file)
-		if err != nil {
-			return Loaded{}, err
-		}
-
-		in.Text = string(data)
+	in, readErr := ReadInput(file)
+	if in.File != file {
+		return Loaded{}, readErr
 	}
 
-	return in.Load(lookupEnv)
+	in.Overrides = overrides
+	l, err := in.Load(lookupEnv) // Despite an unreadable drop-in, commands need the address of the running broker.
+
+	return l, cmp.Or(readErr, err)
 }
 
 // Load is like the function [Load], but opens no file.
 func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
-	l := Loaded{Config: Default(), Input: in, origins: map[string]origin{}}
+	l, errs, err := in.decode(lookupEnv, nil)
+	if err != nil {
+		return l, err
+	}
+
+	if len(errs) == 0 {
+		for _, p := range l.validate() {
+			if len(in.DropIns) > 0 && isInJoinedList(p.Path) {
+				errs = append(errs, l.locateInJoinedList(p, lookupEnv))
+			} else {
+				errs = append(errs, l.Locate(p))
+			}
+		}
+	}
+
+	if len(errs) > 0 {
+		return l, exitError(errs)
+	}
+
+	return l, nil
+}
+
+// decode applies each source to the defaults, without validation across keys. It skips the joinedLists of the files
+// in withoutLists. err is set only if the main file is empty.
+func (in Input) decode(
+	lookupEnv func(string) (string, bool), withoutLists []string,
+) (l Loaded, errs []FieldError, err error) {
+	l = Loaded{Config: Default(), Input: in, origins: map[string]origin{}}
 	env := func(name string) (string, bool) {
 		value, ok := lookupEnv(name)
 		if ok {
@@ -86,14 +113,23 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 
 		return value, ok
 	}
-	var errs []FieldError
-	if in.File != "" {
-		d := &decoder{source: in.File, env: env, origins: l.origins}
-		if err := d.readText(&l.Config, []byte(in.Text)); err != nil {
-			return l, err
+	readFile := func(name, text string) (isEmpty bool) {
+		d := &decoder{
+			source: name, env: env, origins: l.origins, isFile: true, skipsLists: slices.Contains(withoutLists, name),
 		}
+		isEmpty = d.readText(&l.Config, text)
+		errs = append(errs, d.errs...)
 
-		errs = d.errs
+		return isEmpty
+	}
+
+	if in.File != "" && readFile(in.File, in.Text) {
+		return l, nil, exit.New(exit.Usage, "configuration file is empty", in.File,
+			"add at least one setting, or omit -c to use the defaults")
+	}
+
+	for _, d := range in.DropIns {
+		readFile(d.File, d.Text)
 	}
 
 	errs = append(errs, l.readEnvironment(env)...)
@@ -105,15 +141,7 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		errs = append(errs, d.errs...)
 	}
 
-	if len(errs) == 0 {
-		errs = l.locate(l.validate())
-	}
-
-	if len(errs) > 0 {
-		return l, exitError(errs)
-	}
-
-	return l, nil
+	return l, errs, nil
 }
 
 func exitError(errs []FieldError) error {
@@ -125,28 +153,27 @@ func exitError(errs []FieldError) error {
 	return &exit.Error{Code: exit.Usage, Lines: lines}
 }
 
-// readText returns an error if data is empty. Other errors are collected in d.errs.
-func (d *decoder) readText(to *Config, data []byte) error {
+// readText decodes a file, and reports whether it has no YAML document. Errors are collected in d.errs.
+func (d *decoder) readText(to *Config, text string) (isEmpty bool) {
 	var document, second yaml.Node
-	decoder := yaml.NewDecoder(strings.NewReader(string(data)))
+	decoder := yaml.NewDecoder(strings.NewReader(text))
 	err := decoder.Decode(&document)
 
 	switch {
 	case errors.Is(err, io.EOF):
-		return exit.New(exit.Usage, "configuration file is empty", d.source,
-			"add at least one setting, or omit -c to use the defaults")
+		return true
 	case err != nil:
-		d.errs = syntaxErrors(d.source, string(data), err)
-		return nil
+		d.errs = syntaxErrors(d.source, text, err)
+		return false
 	}
 
-	d.lines = strings.Split(string(data), "\n")
+	d.lines = strings.Split(text, "\n")
 	d.readGroup(document.Content[0], "", "", to.allKeys())
 	if err := decoder.Decode(&second); err == nil {
 		d.report(&second, "", "multiple YAML documents are not supported")
 	}
 
-	return nil
+	return false
 }
 
 func readBounded(name string) ([]byte, error) {
@@ -293,10 +320,10 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 	}
 }
 
-// Source returns the configuration's file name, or "built-in defaults", and says whether the
+// Source returns the names of the configuration's files, or "built-in defaults", and says whether the
 // environment has set keys too.
 func (l *Loaded) Source() string {
-	source := cmp.Or(l.Input.File, "built-in defaults")
+	source := cmp.Or(strings.Join(l.Input.files(), ", "), "built-in defaults")
 	if l.fromEnv {
 		source += " and environment"
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -17,6 +18,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 	next = new(*l)
 	needRestart = []string{}
 	next.Config = l.clone()
+	next.Input = from.Input
 	wanted := from.Keys()
 	for i, k := range next.Keys() {
 		uplinkOff := section(k.Path) == "uplink" && l.Uplink.URL == ""
@@ -29,6 +31,8 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 		}
 	}
 
+	next.origins = mergeOrigins(l.origins, from.origins, needRestart)
+
 	var problems setting.Problems
 	next.checkMQTTKeys(&problems)
 	next.checkExpect(&problems)
@@ -39,6 +43,22 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 	}
 
 	return next, needRestart, nil
+}
+
+// mergeOrigins returns the origins in old for the given keys, and those in now for all others.
+func mergeOrigins(old, now map[string]origin, keys []string) map[string]origin {
+	isOld := func(path string, _ origin) bool {
+		return slices.ContainsFunc(keys, func(key string) bool { return path == key || isBelow(path, key) })
+	}
+	merged := maps.Clone(now)
+	maps.DeleteFunc(merged, isOld)
+	for path, at := range old {
+		if isOld(path, at) {
+			merged[path] = at
+		}
+	}
+
+	return merged
 }
 
 // Settings holds the value of each key as text. A list or a map of groups has one element for each of them.

@@ -87,7 +87,8 @@ func (o *options) serves(protocol string) bool { return slices.Contains(o.protoc
 func noVariables(string) (string, bool) { return "", false }
 
 // loadPrevious returns what can be read of the configuration in the directory, so that the gateway keeps its name and
-// its data. pristine reports that the file has only default values, like the one that the package installs.
+// its data. pristine reports that the file, without its drop-ins, has only default values, like the one that the
+// package installs.
 func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristine bool) {
 	defaults := config.Default()
 	cfg, err := config.Load(o.path(configFile), nil, config.AssumeSecrets(noVariables))
@@ -95,7 +96,9 @@ func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristi
 		cfg, _ = config.Input{}.Load(noVariables)
 	}
 
-	pristine = err == nil && len(defaults.Settings().ChangedKeys(cfg.Settings())) == 0
+	alone, aloneErr := config.Input{File: cfg.Input.File, Text: cfg.Input.Text}.Load(config.AssumeSecrets(noVariables))
+	isRead := cfg.Input.File != ""
+	pristine = isRead && aloneErr == nil && len(defaults.Settings().ChangedKeys(alone.Settings())) == 0
 	if o.dir != serviceDir && cfg.Storage.Path == defaults.Storage.Path {
 		cfg.UseUserDataDir(env.LookupEnv)
 		if _, missing := os.Stat(cfg.Storage.Path); err != nil || missing != nil {
