@@ -320,8 +320,8 @@ func describeChange(c *binding.Change, filters edge.QueueFilters, isLeaving bool
 			"route %s starts on %s after the messages that were sent to the same target or discarded earlier",
 			c.Route, topics)
 	case binding.TakenOver:
-		return fmt.Sprintf("route %s continues to forward %s in place of route %s; nothing is sent again",
-			c.Route, topics, c.Former)
+		return fmt.Sprintf("route %s takes over the position of route %s on %s; nothing is sent again",
+			c.Route, c.Former, topics)
 	case binding.Retargeted:
 		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, "+
 			"except those in flight; nothing is sent again",

@@ -30,7 +30,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 	}{
 		{func(*Options) {}, nil},
 		{func(o *Options) { o.Routes = []Route{{From: "a"}} }, []string{
-			"route a continues to forward public/default/a in place of route any",
+			"route a takes over the position of route any on public/default/a",
 			"route any no longer forwards public/default/b: its backlog of 2 messages is kept and collects nothing new",
 		}},
 		{func(o *Options) { o.Routes = []Route{{From: "*", To: "x"}} }, []string{

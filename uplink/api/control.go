@@ -55,6 +55,9 @@ type ReloadResult struct {
 	RestartChanges []string `json:"restartChanges,omitempty"`
 	RestartEffects []string `json:"restartEffects,omitempty"`
 
+	// Unrouted names the active topics that lose their route, or is "". It is also the first of Effects.
+	Unrouted string `json:"unrouted,omitempty"`
+
 	// CredentialsRefused says why the uplink's credential files are unusable, or is "". The reload is applied
 	// anyway.
 	CredentialsRefused string `json:"credentialsRefused,omitempty"`

@@ -278,7 +278,12 @@ func (s *server) checkRoutes() {
 
 func hasUnrouted(r knownRoute) bool { return r.Unrouted != nil }
 
+// configuredRoutes returns the routes of c, or none if its uplink is off.
 func (s *server) configuredRoutes(c *config.Config) (routes []knownRoute) {
+	if c.Uplink.URL == "" {
+		return nil
+	}
+
 	for _, r := range c.Uplink.Routes {
 		if r.MQTT == "" {
 			from, _ := pattern.Parse(strings.ReplaceAll(r.From, "{edge}", s.edgeID)) // the uplink has accepted it

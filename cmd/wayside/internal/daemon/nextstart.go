@@ -49,15 +49,19 @@ func (s *server) checkNextStart() {
 // findStartProblems returns the fatal problems of the configuration on disk. A problem that belongs to no single
 // setting has the configuration's source as its key.
 func (s *server) findStartProblems() []problem {
-	inSource := func(err error) []problem {
-		return []problem{{s.Source(), strings.Join(exit.Lines(err), "; "), true}}
-	}
-
 	if info, err := os.Stat(s.Input.File); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return nil // Reading a pipe again could block.
 	}
 
 	cfg, err := s.load()
+	source := s.Source()
+	if cfg.Input.File == s.Input.File {
+		source = cfg.Source() // It names the present drop-ins.
+	}
+
+	inSource := func(err error) []problem {
+		return []problem{{source, strings.Join(exit.Lines(err), "; "), true}}
+	}
 	if err != nil {
 		return inSource(err)
 	}
@@ -78,9 +82,7 @@ func (s *server) findStartProblems() []problem {
 		return inSource(err)
 	}
 
-	for _, spec := range cfg.Listeners() {
-		c.report(spec.Key, s.tryListener(spec))
-	}
+	s.tryListeners(c, &cfg.Config)
 
 	// The credential files in use have their own health codes.
 	c.checkFiles(&cfg.Config, slices.DeleteFunc(credentialFiles(&cfg.Config), s.usesCredentialFile))
@@ -92,6 +94,12 @@ func (s *server) usesCredentialFile(f *creds.ReloadingFile) bool {
 	return slices.ContainsFunc(slices.Concat(s.inbound.Files, s.uplinkFiles), func(used *creds.ReloadingFile) bool {
 		return used.Key == f.Key && slices.Equal(used.Paths, f.Paths)
 	})
+}
+
+func (s *server) tryListeners(c *checker, cfg *config.Config) {
+	for _, spec := range cfg.Listeners() {
+		c.report(spec.Key, s.tryListener(spec))
+	}
 }
 
 // tryListener binds and closes the address of spec, unless the broker listens there.

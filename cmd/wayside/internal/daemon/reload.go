@@ -56,48 +56,64 @@ func (s *server) reload() (api.ReloadResult, error) {
 }
 
 // applyReload runs every check before it changes anything.
-func (s *server) applyReload() (r api.ReloadResult, _ error) {
+func (s *server) applyReload() (api.ReloadResult, error) {
 	cfg, err := s.load()
 	if err != nil {
-		return r, err
+		return api.ReloadResult{}, err
 	}
 
-	if err := checkNewProblems(s.current.Load(), &cfg); err != nil {
-		return r, err
+	s.reloadMu.Lock()
+	defer s.reloadMu.Unlock()
+
+	r, commit, err := s.prepareReload(&cfg)
+	if err == nil {
+		err = commit(&r)
 	}
 
-	next, r, err := s.preview(&cfg)
+	return r, err
+}
+
+// prepareReload checks cfg and changes nothing. commit applies it, and adds what the components report to the result.
+// The caller holds reloadMu.
+func (s *server) prepareReload(cfg *config.Loaded) (r api.ReloadResult, commit func(*api.ReloadResult) error, _ error) {
+	if err := checkNewProblems(s.current.Load(), cfg); err != nil {
+		return r, nil, err
+	}
+
+	next, r, err := s.preview(cfg)
 	if err != nil {
-		return r, err
+		return r, nil, err
 	}
 
 	schemas, schemaChanges, err := s.rereadSchemas(next)
 	if err != nil {
-		return r, err
+		return r, nil, err
 	}
 
 	applies, err := s.prepareComponents(&next.Config)
 	if err != nil {
-		return r, err
+		return r, nil, err
 	}
 
-	if err := s.reloadUplink(&next.Config, schemas); err != nil {
-		return r, err
-	}
+	return r, func(r *api.ReloadResult) error {
+		if err := s.reloadUplink(&next.Config, schemas); err != nil {
+			return err
+		}
 
-	s.schemas = schemas
-	r.Changes = append(r.Changes, schemaChanges...)
+		s.schemas = schemas
+		r.Changes = append(r.Changes, schemaChanges...)
 
-	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
-		changes, effects := apply()
-		r.Changes = append(r.Changes, changes...)
-		r.Effects = append(r.Effects, effects...)
-	}
+		for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
+			changes, effects := apply()
+			r.Changes = append(r.Changes, changes...)
+			r.Effects = append(r.Effects, effects...)
+		}
 
-	s.activity.Expect(next.Expect)
-	s.current.Store(next)
+		s.activity.Expect(next.Expect)
+		s.current.Store(next)
 
-	return r, nil
+		return nil
+	}, nil
 }
 
 // prepareComponents calls PrepareReload on each component, and returns the functions that apply the reload.
@@ -135,7 +151,9 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	}
 	if len(r.Changes) > 0 {
 		r.Effects, err = s.effects(before, &next.Config)
-		r.Effects = append(s.unroutedEffects(&running.Config, &next.Config), r.Effects...)
+		if r.Unrouted = s.describeUnrouted(&running.Config, &next.Config); r.Unrouted != "" {
+			r.Effects = slices.Insert(r.Effects, 0, r.Unrouted)
+		}
 	}
 
 	if len(waiting) > 0 && err == nil {
@@ -169,6 +187,7 @@ func (s *server) configRoutes() []rest.Route {
 		{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: s.showConfig},
 		{Pattern: "GET " + PreviewPath, Permission: rest.Superuser, Handler: s.previewFile},
 		{Pattern: "POST " + PreviewPath, Permission: rest.Superuser, Handler: s.previewInput},
+		{Pattern: "GET " + StagedPath + "{name}", Permission: rest.Superuser, Handler: s.checkStaged},
 	}
 }
 
@@ -197,24 +216,40 @@ func (s *server) previewFile(*http.Request) (any, error) {
 	return result, invalidConfig(err)
 }
 
-// previewInput applies the broker's own environment and flags to the request, as a reload would. It opens no
-// file that the request names, so that a client cannot use it to probe the file system.
+// previewInput applies the broker's own drop-ins, environment and flags to the request, as a reload would. A drop-in
+// of the request replaces the broker's of the same name. It opens no file that the request names, so that a client
+// cannot use it to probe the file system.
 func (s *server) previewInput(r *http.Request) (any, error) {
 	var in config.Input
-	if err := rest.DecodeStrict(r, &in, "file", "yaml", "overrides"); err != nil {
+	if err := rest.DecodeStrict(r, &in, "file", "yaml", "dropIns", "overrides"); err != nil {
 		return nil, err
 	}
 
 	in.File = cmp.Or(in.File, "request")
-	in.Overrides = slices.Concat(s.Input.Overrides, in.Overrides)
+
+	var err error
+	if in.DropIns, err = config.ReadDropIns(s.Input.File, in.DropIns...); err != nil {
+		return nil, invalidConfig(err)
+	}
+
 	var result api.ReloadResult
-	cfg, err := in.Load(s.env)
+	cfg, err := s.loadInput(in)
 	if err == nil {
-		cfg.UseUserDataDir(s.env)
 		_, result, err = s.preview(&cfg)
 	}
 
 	return result, invalidConfig(err)
+}
+
+// loadInput loads in with the broker's own environment and flags.
+func (s *server) loadInput(in config.Input) (config.Loaded, error) {
+	in.Overrides = slices.Concat(s.Input.Overrides, in.Overrides)
+	cfg, err := in.Load(s.env)
+	if err == nil {
+		cfg.UseUserDataDir(s.env)
+	}
+
+	return cfg, err
 }
 
 // invalidConfig converts err, unless it is nil, to status 422 with one line for each problem.

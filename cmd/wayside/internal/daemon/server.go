@@ -90,7 +90,8 @@ type server struct {
 	uplinkFiles      []*creds.ReloadingFile // the uplink's credential files
 	cloudCredentials cloudCredentials
 	wear             wearMeter
-	schemas          schemaFiles // only the start and reloads use it
+	reloadMu         sync.Mutex  // serializes reloads and checks of a staged drop-in
+	schemas          schemaFiles // guarded by reloadMu after the start
 	inbound          creds.Inbound
 	ready            bool // start succeeded; keep the data directory
 

@@ -14,16 +14,13 @@ import (
 const (
 	// activeTime is how long an MQTT topic counts as active after a message. Local topics use activity.Minutes.
 	activeTime = 24 * time.Hour
-	// namedTopics is the number of topics that unroutedEffects lists.
+	// namedTopics is the number of topics that describeUnrouted lists.
 	namedTopics = 5
 )
 
-// unroutedEffects names the active local topics and MQTT topics that a route of before selects, but none of after.
-func (s *server) unroutedEffects(before, after *config.Config) []string {
-	if before.Uplink.URL == "" {
-		return nil
-	}
-
+// describeUnrouted names the active local topics and MQTT topics that a route of before selects, but none of after.
+// It returns "" if there are none.
+func (s *server) describeUnrouted(before, after *config.Config) string {
 	old := s.configuredRoutes(before)
 	next := s.configuredRoutes(after)
 	removed := routesOnlyIn(old, next)
@@ -44,7 +41,7 @@ func (s *server) unroutedEffects(before, after *config.Config) []string {
 	}
 
 	if len(names) == 0 {
-		return nil
+		return ""
 	}
 
 	slices.SortFunc(names, activity.CompareNames)
@@ -53,8 +50,8 @@ func (s *server) unroutedEffects(before, after *config.Config) []string {
 		list += fmt.Sprintf(" and %d more", len(names)-namedTopics)
 	}
 
-	return []string{fmt.Sprintf("no route selects %s any more, so new messages stay on the gateway: %s",
-		units.Count(len(names), "active topic"), list)}
+	return fmt.Sprintf("no route selects %s any more, so new messages stay on the gateway: %s",
+		units.Count(len(names), "active topic"), list)
 }
 
 func routesOnlyIn(routes, others []knownRoute) []knownRoute {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -18,9 +19,30 @@ import (
 	"wayside/uplink"
 )
 
-// CheckUplink is like [Run], but checks only the connection to the cloud.
-func CheckUplink(ctx context.Context, cfg *config.Loaded, report func(Finding)) {
-	(&doctor{Loaded: *cfg, emit: report}).checkUplink(ctx)
+// TestCloud is like [Run], but checks only the connection to the cloud, and blocks for at most a minute. It writes
+// its progress to w, and returns a line for each warning or failure. Without an uplink, it does nothing and works.
+func TestCloud(ctx context.Context, w io.Writer, cfg *config.Loaded) (problems []string, works bool) {
+	if cfg.Uplink.URL == "" {
+		return nil, true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	fmt.Fprintf(w, "Testing %s\n", cfg.Uplink.URL)
+	works = true
+	d := &doctor{Loaded: *cfg, emit: func(f Finding) {
+		works = works && f.Severity != Fail
+		if f.Severity == Fail || f.Severity == Warn {
+			problems = append(problems, strings.TrimSuffix(f.Check+": "+f.Message+"; "+f.Advice, "; "))
+		}
+	}}
+	d.checkUplink(ctx)
+	if works {
+		fmt.Fprintln(w, "The cloud accepted the connection.")
+	}
+
+	return problems, works
 }
 
 // checkUplink checks credentials, DNS and TCP or the proxy, and the Pulsar handshake in turn.

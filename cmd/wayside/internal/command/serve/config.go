@@ -19,7 +19,7 @@ import (
 
 // ConfigCommand returns wayside config.
 func ConfigCommand(env *command.Env) *cobra.Command {
-	return command.Group("config", "Print and validate the configuration", &cobra.Command{
+	return command.Group("config", "Print, validate and install the configuration", &cobra.Command{
 		Use:     "default",
 		Short:   "Print the default configuration file with comments",
 		Example: "  wayside config default > wayside.yaml",
@@ -28,7 +28,7 @@ func ConfigCommand(env *command.Env) *cobra.Command {
 			_, err := io.WriteString(c.OutOrStdout(), config.DefaultFile())
 			return err
 		},
-	}, configCheckCommand(env), configShowCommand(env))
+	}, configCheckCommand(env), configShowCommand(env), configApplyCommand(env))
 }
 
 func configCheckCommand(env *command.Env) *cobra.Command {
@@ -38,7 +38,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		Long: "It also checks the files, the data directory and the listen addresses that the configuration names. " +
 			"Files that only the broker's user can read are skipped with a warning. With --against-running, it " +
 			"previews what a reload and a restart would change in the running broker and its stored state. The " +
-			"preview takes that broker's flags and environment into account. The command finds the broker through " +
+			"preview takes that broker's drop-ins, flags and environment into account. The command finds the broker through " +
 			"--admin, $" +
 			config.EnvAdminURL + " or the configuration.",
 		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",

@@ -26,7 +26,8 @@ func Command(env *command.Env) *cobra.Command {
 		Use:   "serve",
 		Short: "Run the broker",
 		Long: "Flags override the WAYSIDE_* environment variables, which override the configuration file, which " +
-			"overrides the defaults. The variable for a setting is its path in upper case with underscores, such as " +
+			"overrides the defaults. After the file NAME.yaml, serve reads the drop-ins NAME.d/*.yaml in name order. " +
+			"The variable for a setting is its path in upper case with underscores, such as " +
 			"WAYSIDE_STORAGE_QUOTA. Without -c, serve reads the installed configuration file. It ignores that file " +
 			"if you pass --data, or if the file's data directory belongs to another user. SIGTERM or SIGINT shuts " +
 			"the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration " +
@@ -56,10 +57,11 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Reload the configuration of a running broker",
-		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. If " +
-			"either file is invalid, all errors are reported and nothing changes. Otherwise the command prints the " +
-			"changes and their effects on stored state, and says which changes require a restart.\n\n" +
-			"Exit status: 1 if the reload was applied, but the uplink cannot connect with its credentials.",
+		Long: "The broker reads the file that it was started with, its drop-ins and mqtt.acl_file, as it does on " +
+			"SIGHUP. If a file is invalid, all errors are reported and nothing changes. Otherwise the command prints " +
+			"the changes and their effects on stored state, and says which changes require a restart.\n\n" +
+			"Exit status: 1 if the reload was applied, but active topics have lost their route, or the uplink cannot " +
+			"connect with its credentials.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,
 	}
@@ -77,12 +79,27 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		}
 
 		err := env.PrintResult(*asJSON, r, func() { printEdit(env, &r, "reloaded", "nothing changed", "changed") })
-		if err == nil && r.CredentialsRefused != "" {
-			return exit.New(exit.Failure, "unusable credentials", r.From, tty.Escape(r.CredentialsRefused))
+		if err != nil {
+			return err
 		}
 
-		return err
+		return reloadFailures(&r)
 	})
+}
+
+// reloadFailures returns an error if a reload that was applied has stopped forwarding.
+func reloadFailures(r *api.ReloadResult) error {
+	var errs []error
+	if r.Unrouted != "" {
+		errs = append(errs, exit.New(exit.Failure, "active topics have lost their route", r.From,
+			"the reload was applied; unless that is intended, correct the routes and reload again"))
+	}
+
+	if r.CredentialsRefused != "" {
+		errs = append(errs, exit.New(exit.Failure, "unusable credentials", r.From, tty.Escape(r.CredentialsRefused)))
+	}
+
+	return errors.Join(errs...)
 }
 
 // printEdit prints the result of a reload or its preview, in the words that the caller gives.

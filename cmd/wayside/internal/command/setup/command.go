@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -106,6 +105,11 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n",
 		o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
 	fmt.Fprintln(env.Stdout, describeWhenFull(cfg.Storage.WhenFull))
+	if dropIns, _ := config.DropIns(o.path(configFile)); len(dropIns) > 0 { // The start reports an error.
+		fmt.Fprintf(env.Stdout, "These drop-ins are kept, and their settings take precedence: %s.\n",
+			strings.Join(dropIns, ", "))
+	}
+
 	made.print(env.Stdout, o)
 	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
 	printNextSteps(env, o, &cfg, made.hosts)
@@ -138,28 +142,17 @@ func renew(ctx context.Context, env *command.Env, o *options) error {
 }
 
 // testCloud returns the problems that doctor finds with the connection to the cloud.
-func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warnings []string) {
+func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) []string {
 	if cfg.Uplink.URL == "" {
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-
-	fmt.Fprintf(env.Stdout, "\nTesting %s\n", cfg.Uplink.URL)
-	works := true
-	doctor.CheckUplink(ctx, cfg, func(f doctor.Finding) {
-		works = works && f.Severity != doctor.Fail
-		if f.Severity == doctor.Fail || f.Severity == doctor.Warn {
-			warnings = append(warnings, strings.TrimSuffix(f.Check+": "+f.Message+"; "+f.Advice, "; "))
-		}
-	})
+	fmt.Fprintln(env.Stdout)
+	warnings, works := doctor.TestCloud(ctx, env.Stdout, cfg)
 	if !works {
-		return append(warnings,
+		warnings = append(warnings,
 			"the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
 	}
-
-	fmt.Fprintln(env.Stdout, "The cloud accepted the connection.")
 
 	return warnings
 }

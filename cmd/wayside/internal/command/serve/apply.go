@@ -1,0 +1,268 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/doctor"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/uplink/api"
+)
+
+func configApplyCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "apply FILE",
+		Short: "Check a drop-in, install it and reload the broker",
+		Long: "Installs FILE under its own name in the drop-in directory, which is /etc/wayside/wayside.d for the " +
+			"installed configuration, or changes nothing. The running broker first checks the result as a reload " +
+			"would. If uplink.url, uplink.tls, uplink.auth or uplink.proxy changes, the command also tests the " +
+			"connection to the cloud. It says if a setting needs a restart.\n\n" +
+			"Without --force, it refuses the file if the cloud test fails, the broker is stopped, active topics lose " +
+			"their route, auth.enabled goes off, or mqtt.acl_file is unset. It never installs an invalid file.\n\n" +
+			"Exit status: 0 installed, 1 refused, 2 invalid.",
+		Example: "  sudo wayside config apply fleet.yaml",
+		Args:    command.Exactly("FILE"),
+	}
+	var flag string
+	command.AddConfigFlag(c.Flags(), &flag)
+	env.AddAuthFlags(c)
+	force := c.Flags().Bool("force", false, "install a valid file despite the reasons to refuse it")
+	asJSON := command.JSONFlag(c)
+	c.RunE = func(c *cobra.Command, args []string) error {
+		ctx, cancel := env.SignalContext(c.Context())
+		defer cancel()
+
+		a := &applier{env: env, mainFile: env.ConfigFile(flag), force: *force}
+		if err := a.readDropIn(args[0]); err != nil {
+			return err
+		}
+
+		var err error
+		if a.client, err = env.AdminClient(ctx, "", flag); err != nil {
+			return err
+		}
+
+		r, err := a.apply(ctx)
+		if err != nil {
+			return err
+		}
+
+		r.From = a.dropIn.File
+
+		return env.PrintResult(*asJSON, r, func() {
+			if r.Reloaded {
+				printEdit(env, &r.ReloadResult, "installed and reloaded", "nothing changed", "changed")
+			} else {
+				fmt.Fprintf(env.Stdout, "%s: installed; it takes effect at the next start or reload\n", r.From)
+			}
+		})
+	}
+
+	return c
+}
+
+// applier holds the state of one run of wayside config apply.
+type applier struct {
+	env      *command.Env
+	client   *adminclient.Client
+	mainFile string
+	dropIn   config.DropIn // its File is the path at which it is installed
+	force    bool
+}
+
+func (a *applier) readDropIn(path string) (err error) {
+	name := filepath.Base(path)
+	switch {
+	case a.mainFile == "":
+		return exit.New(exit.Usage, "no configuration", a.env.InstalledConfig,
+			"run wayside init first, or name the broker's configuration file with -c")
+	case !config.IsDropInName(name):
+		return command.Invalid(path, "the name of a drop-in must end with .yaml and must not start with a dot")
+	case name == filepath.Base(a.mainFile):
+		return command.Invalid(path, "a drop-in adds to "+a.mainFile+
+			" and does not replace it; edit that file and run wayside reload, or give the drop-in another name")
+	}
+
+	a.dropIn, err = config.ReadDropIn(path)
+	a.dropIn.File = filepath.Join(config.DropInDir(a.mainFile), name)
+
+	return err
+}
+
+// applyResult describes a drop-in that has been installed.
+type applyResult struct {
+	api.ReloadResult
+	Reloaded bool `json:"reloaded"` // false if the broker has not answered
+}
+
+// apply stages, checks, installs and reloads the drop-in.
+func (a *applier) apply(ctx context.Context) (r applyResult, _ error) {
+	dir, err := openDropInDir(a.mainFile)
+	if err != nil {
+		return r, withNothingChanged(err)
+	}
+	defer dir.close()
+
+	if err := dir.stage(a.dropIn.Text); err != nil {
+		return r, withNothingChanged(err)
+	}
+
+	isRunning, err := a.check(ctx)
+	if err != nil {
+		return r, withNothingChanged(err)
+	}
+
+	undo, err := dir.install(a.dropIn.File)
+	if err != nil || !isRunning {
+		return r, err
+	}
+
+	err = a.client.PostUplink(context.WithoutCancel(ctx), "reload", api.Request{}, &r.ReloadResult)
+	switch {
+	case hasExitCode(err, exit.Usage): // Another file has been edited since the check.
+		if undoErr := undo(); undoErr != nil {
+			return r, errors.Join(err, undoErr)
+		}
+
+		return r, withNothingChanged(err)
+	case err != nil:
+		a.env.Warn(exit.Lines(err))
+	case r.CredentialsRefused != "":
+		a.env.Warn([]string{r.CredentialsRefused})
+	}
+
+	r.Reloaded = err == nil
+
+	return r, nil
+}
+
+// check returns an error if the staged drop-in is invalid, or if it is refused.
+func (a *applier) check(ctx context.Context) (isRunning bool, _ error) {
+	if err := host.CheckConfigRestored(a.mainFile); err != nil {
+		return false, err
+	}
+
+	var result daemon.StagedResult
+	path := daemon.StagedPath + adminclient.Segment(filepath.Base(a.dropIn.File))
+	err := a.client.Call(ctx, http.MethodGet, path, nil, &result)
+	isRunning = !hasExitCode(err, exit.Unreachable)
+	if isRunning && err != nil {
+		return true, err
+	}
+
+	next, err := a.load(a.dropIn)
+	if err == nil {
+		var warnings []string
+		warnings, err = daemon.Check(&next)
+		a.env.Warn(warnings)
+	}
+
+	if err != nil && !isRunning { // A running broker has accepted it, with its own flags and permissions.
+		return false, err
+	}
+
+	// An edit can differ from the running broker's settings, or from the files with edits that await a restart.
+	onDisk, _ := a.load() // The drop-in may correct an error.
+	changed := slices.Concat(result.Waiting, onDisk.Settings().ChangedKeys(next.Settings()))
+
+	reasons := weakenedAccess(&next.Config, changed)
+	if !isRunning {
+		reasons = append(reasons, "the broker does not answer at "+a.client.URL+", so it cannot check the file")
+	}
+
+	if result.Unrouted != "" {
+		reasons = append(reasons, result.Unrouted)
+	}
+
+	if slices.ContainsFunc(changed, isConnectionKey) {
+		if result.EdgeID != "" {
+			next.Edge.ID = result.EdgeID
+		}
+
+		problems, works := doctor.TestCloud(ctx, a.env.Stderr, &next)
+		a.env.Warn(problems)
+		if !works {
+			reasons = append(reasons, "the cloud test failed")
+		}
+	}
+
+	if ctx.Err() != nil {
+		return isRunning, exit.New(exit.Failure, "canceled", "wayside config apply", "run it again")
+	}
+
+	return isRunning, a.refuse(reasons)
+}
+
+// load returns the configuration on disk with the given drop-ins. Despite an error, its valid settings are set.
+func (a *applier) load(replacements ...config.DropIn) (config.Loaded, error) {
+	in, readErr := config.ReadInput(a.mainFile, replacements...)
+	cfg, err := in.Load(config.AssumeSecrets(a.env.LookupEnv))
+	cfg.UseUserDataDir(a.env.LookupEnv)
+	if readErr != nil {
+		return cfg, readErr
+	}
+
+	return cfg, err
+}
+
+// weakenedAccess describes the changed keys that remove a restriction on clients.
+func weakenedAccess(next *config.Config, changed []string) (reasons []string) {
+	if slices.Contains(changed, "auth.enabled") && !next.Auth.Enabled {
+		reasons = append(reasons, "auth.enabled goes off, so clients would need no credentials")
+	}
+
+	if slices.Contains(changed, "mqtt.acl_file") && next.Settings().Text("mqtt.acl_file") == "" {
+		reasons = append(reasons, "mqtt.acl_file is unset, so its rules would no longer restrict MQTT clients")
+	}
+
+	return reasons
+}
+
+// isConnectionKey reports whether a key says how the uplink connects to the cloud.
+func isConnectionKey(key string) bool {
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
+	return key == "uplink.url" || slices.ContainsFunc([]string{"uplink.tls.", "uplink.auth.", "uplink.proxy."}, hasPrefix)
+}
+
+// refuse returns an error that lists reasons, unless there is none. With --force, it prints them as warnings.
+func (a *applier) refuse(reasons []string) error {
+	if a.force || len(reasons) == 0 {
+		a.env.Warn(reasons)
+		return nil
+	}
+
+	refusal := &exit.Error{Code: exit.Failure}
+	for _, reason := range reasons {
+		refusal.Lines = append(refusal.Lines, "refused "+filepath.Base(a.dropIn.File)+": "+reason)
+	}
+
+	refusal.Lines = append(refusal.Lines, "if that is intended, repeat the command with --force")
+
+	return refusal
+}
+
+func hasExitCode(err error, code int) bool {
+	e, ok := errors.AsType[*exit.Error](err)
+	return ok && e.Code == code
+}
+
+// withNothingChanged adds a last line to err, which is an *exit.Error.
+func withNothingChanged(err error) error {
+	if e, ok := errors.AsType[*exit.Error](err); ok {
+		e.Lines = append(e.Lines, "nothing was changed")
+	}
+
+	return err
+}
