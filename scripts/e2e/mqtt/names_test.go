@@ -76,7 +76,20 @@ func (s *site) run(args ...string) string {
 func (s *site) edit(config string) string {
 	s.t.Helper()
 	s.configure(config)
-	return s.run("reload")
+	return s.reload()
+}
+
+// reload returns the output of a reload, which must fail exactly if it names topics that have lost their route.
+func (s *site) reload() string {
+	s.t.Helper()
+	r := harness.Run(s.t, "reload", "--admin", s.wayside.AdminURL)
+	if strings.Contains(r.Stdout, "active topic") {
+		r.Want(s.t, harness.ExitFailed, "reloaded", "active topics have lost their route")
+	} else {
+		r.Want(s.t, harness.ExitOK, "reloaded", harness.Any)
+	}
+
+	return r.Stdout
 }
 
 // arrived waits for the backlog, and returns the messages of a cloud topic as KEY=PAYLOAD.

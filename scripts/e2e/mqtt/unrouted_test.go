@@ -35,9 +35,10 @@ func TestBuiltEditNamesActiveTopicsThatLoseTheirRoute(t *testing.T) {
 		s.configure("routes: [" + edit.routes + "]")
 		preview := s.run("config", "check", "-c", s.file, "--against-running", "--other-machine", "--mqtt", s.addr)
 
-		for _, output := range []string{preview, s.run("reload")} {
+		for _, output := range []string{preview, s.reload()} {
 			want(t, "whether this names topics: "+output, strings.Contains(output, "active topic"), edit.count != "")
 			s.wantText(harness.FindLine(output, "active topic"), edit.count, edit.names)
+			want(t, "whether this promises forwarding: "+output, strings.Contains(output, "continues to"), false)
 		}
 	}
 }

@@ -109,8 +109,8 @@ func ReadDropIns(file string, replacements ...DropIn) ([]DropIn, error) {
 	return all, firstErr
 }
 
-// files returns the names of the main file and of the drop-ins.
-func (in Input) files() (names []string) {
+// Files returns the names of the main file and of the drop-ins.
+func (in Input) Files() (names []string) {
 	if in.File != "" {
 		names = append(names, in.File)
 	}
@@ -134,7 +134,7 @@ func isInJoinedList(path string) bool {
 func (l *Loaded) locateInJoinedList(p setting.Problem, lookupEnv func(string) (string, bool)) FieldError {
 	located := l.Locate(p)
 	var involved, leftOut []string
-	for _, file := range l.Input.files() {
+	for _, file := range l.Input.Files() {
 		trial, _, _ := l.Input.decode(lookupEnv, append(leftOut, file)) // The whole input has been decoded.
 		problems := trial.validate()
 		i := slices.IndexFunc(problems, func(q setting.Problem) bool { return q.Message == p.Message })

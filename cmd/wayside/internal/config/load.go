@@ -323,7 +323,7 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 // Source returns the names of the configuration's files, or "built-in defaults", and says whether the
 // environment has set keys too.
 func (l *Loaded) Source() string {
-	source := cmp.Or(strings.Join(l.Input.files(), ", "), "built-in defaults")
+	source := cmp.Or(strings.Join(l.Input.Files(), ", "), "built-in defaults")
 	if l.fromEnv {
 		source += " and environment"
 	}

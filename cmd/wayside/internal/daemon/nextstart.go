@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"net"
 	"os"
 	"slices"
@@ -47,20 +48,18 @@ func (s *server) checkNextStart() {
 }
 
 // findStartProblems returns the fatal problems of the configuration on disk. A problem that belongs to no single
-// setting has the configuration's source as its key.
+// setting has the files that it names as its key, or else the configuration's source.
 func (s *server) findStartProblems() []problem {
 	if info, err := os.Stat(s.Input.File); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return nil // Reading a pipe again could block.
 	}
 
 	cfg, err := s.load()
-	source := s.Source()
-	if cfg.Input.File == s.Input.File {
-		source = cfg.Source() // It names the present drop-ins.
-	}
-
 	inSource := func(err error) []problem {
-		return []problem{{source, strings.Join(exit.Lines(err), "; "), true}}
+		message := strings.Join(exit.Lines(err), "; ")
+		named := slices.DeleteFunc(cfg.Input.Files(), func(file string) bool { return !strings.Contains(message, file) })
+
+		return []problem{{cmp.Or(strings.Join(named, ", "), s.Source()), message, true}}
 	}
 	if err != nil {
 		return inSource(err)

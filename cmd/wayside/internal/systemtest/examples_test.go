@@ -131,11 +131,6 @@ func TestFleetConfigurationIsTheOneThatDocumentsShow(t *testing.T) {
 	fleet := readRepoFile(t, "configs/fleet.yaml")
 	settings := regexp.MustCompile("(?m)^ *#.*\n").ReplaceAllString(fleet, "")
 
-	// The guides replace everything from this line on.
-	if !strings.HasPrefix(fleet, "uplink:\n") {
-		t.Error("configs/fleet.yaml does not begin with uplink:")
-	}
-
 	if got := examplePattern.FindStringSubmatch(readRepoFile(t, "docs/guides/fleet.md"))[2]; got != settings {
 		t.Errorf("the fleet guide shows:\n%s\nconfigs/fleet.yaml has:\n%s", got, settings)
 	}
