@@ -1,7 +1,6 @@
+# The settings that all gateways of a fleet share. "sudo wayside config apply fleet.yaml" installs this file as a
+# drop-in, which adds to the file that "wayside init" writes. See docs/guides/fleet.md.
 uplink:
-  # This file is the configuration that all gateways of a fleet share. It goes at the end of the file that
-  # "wayside init" writes. Keep "uplink:" as its first line, because an update replaces everything from that line on.
-  # See docs/guides/fleet.md.
   url: pulsar+ssl://pulsar.example.com:6651
   # If the cluster has a private CA, uncomment the next line.
   # tls: {ca_file: /etc/wayside/cloud-ca.crt}

@@ -62,14 +62,25 @@ A file needs only the settings that differ from the defaults. Sizes are written 
 Settings marked *reloadable* are applied by [a reload](cli.md#wayside-reload).
 All others take effect at the next start.
 
+## Drop-in files
+
+After the file NAME.yaml, the broker reads the drop-ins NAME.d/*.yaml in name order. For the installed configuration, they are in
+/etc/wayside/wayside.d. [config apply](cli.md#wayside-config-apply) checks and installs one. To remove one, delete it and reload.
+
+- Sections merge by setting, and a later value replaces an earlier one. Each entry of namespaces is one value.
+- The lists rules, expect, uplink.routes and uplink.downlinks are joined, so a drop-in cannot remove the entries of another file.
+  If two entries conflict, such as two rules with the same name, the error names both files. Any other list is one value.
+- An empty drop-in is valid. Files whose names start with a dot are ignored.
+- The directory need not exist. If it exists, the broker must be able to read it and its drop-ins.
+
 ## Environment variables
 
-Flags override environment variables, which override the file, which overrides the defaults. The variable for a setting is WAYSIDE_ and
+Flags override environment variables, which override the files, which override the defaults. The variable for a setting is WAYSIDE_ and
 its path in upper case, with underscores for dots. [config show](cli.md#wayside-config-show) prints where each value came from.
 
     WAYSIDE_STORAGE_QUOTA=2GiB WAYSIDE_UPLINK_URL=pulsar://cloud:6650 WAYSIDE_UPLINK_ROUTES='[{from: "*"}]' wayside serve
 
-- A list or a mapping is written in YAML and replaces the whole value from the file. Other values are used verbatim.
+- A list or a mapping is written in YAML and replaces the whole value from the files. Other values are used verbatim.
 - An empty variable sets an empty value: WAYSIDE_LISTEN_MQTT= disables the listener that the file enables.
 - WAYSIDE_UPLINK_AUTH_TOKEN and WAYSIDE_UPLINK_AUTH_BASIC_PASSWORD hold the secret itself.
 - A variable still overrides the file after a reload. Changing it takes a restart.

@@ -11,6 +11,9 @@ expect_readings() {
 
 publish_reading() { mosquitto_pub $LOGIN -q 1 -t home/plug/SENSOR -m "{\"celsius\":$1}"; }
 
+# delete_tutorial_sections does what the reader does in an editor. The two sections end the file.
+delete_tutorial_sections() { sed -i '/^uplink:/,$d' /etc/wayside/wayside.yaml; }
+
 # check_fleet_device simulates a plug, and checks what the tokens of configs/prepare-cloud allow.
 check_fleet_device() {
   publish_reading 1
@@ -23,12 +26,12 @@ check_fleet_device() {
 }
 
 # add_route adds the page's latest example to the routes, with which configs/fleet.yaml ends.
-add_route() { printf %s "$example" >>/etc/wayside/wayside.yaml; }
+add_route() { printf %s "$example" >>~/fleet.yaml; }
 
 # check_typed_route simulates a Tasmota plug, whose notices must not become dead letters.
 check_typed_route() {
   add_route
-  run_command "TOPICS=typed configs/prepare-cloud gateway acme pump-7 && sudo wayside reload"
+  run_command "TOPICS=typed configs/prepare-cloud gateway acme pump-7 && sudo wayside config apply ~/fleet.yaml"
   run_command "sudo wayside users set boiler --mqtt 'home/#' --mqtt 'tele/#' --mqtt 'cmnd/#' --mqtt 'all/#'"
   accepts_notice() { mosquitto_pub $LOGIN -V 5 -q 1 -t tele/plug/LWT -m Online 2>&1 | (! grep -q .); }
   wait_until 30 accepts_notice || fail "the user may not publish below tele/"
@@ -94,7 +97,7 @@ fake_ssh() {
 
 check_edit() {
   ! grep -q FAILED "$WORK/output" || fail "the edit has failed"
-  run_command "grep -c '^uplink:' /etc/wayside/wayside.yaml | grep -x 1 && grep 'linger: 30s' /etc/wayside/wayside.yaml"
+  run_command "sudo wayside config show | grep 'linger: 30s.*wayside.d/fleet.yaml'"
 }
 
 check_backup() { run_command "tar -tf ~/backups/pump-7-*.tar | grep ca.key"; }
