@@ -123,7 +123,7 @@ func (fc *fakeCloud) answer(t *testing.T, a fakeAnswer) (await func()) {
 }
 
 func startFakeCloud(t *testing.T) *fakeCloud {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", wiretest.ReservedAddr(t))
 	if err != nil {
 		t.Fatal(err)
 	}

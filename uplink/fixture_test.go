@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -457,23 +455,6 @@ func (fx *diskFixture) drained() {
 			fx.t.Fatalf("%d messages are left: %+v", left, fx.up.Status())
 		}
 	}
-}
-
-// freeAddress returns an address that stays free while the broker restarts. Its port is below the
-// kernel's ephemeral range.
-func freeAddress(t *testing.T) string {
-	for range 100 {
-		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10000+rand.IntN(5000)))
-		if err == nil {
-			defer l.Close()
-
-			return l.Addr().String()
-		}
-	}
-
-	t.Fatal("no free port between 10000 and 15000")
-
-	return ""
 }
 
 // backUp backs up the data directory of a stopped broker.

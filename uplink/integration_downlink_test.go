@@ -84,7 +84,7 @@ func TestCloudDownlink(t *testing.T) {
 
 	sc := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
 		Data:      filepath.Join(dir, "data"),
-		Listen:    freeAddress(t),
+		Listen:    wiretest.ReservedAddr(t),
 		URL:       "pulsar://" + cloud.proxy.Addr(),
 		Listener:  edgeListener,
 		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: route.StartEarliest}},

@@ -139,7 +139,7 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 	sc.log = log
 	t.Cleanup(func() { log.Close() })
 	sc.config = childConfig{
-		Data: filepath.Join(dir, "data"), Listen: freeAddress(t),
+		Data: filepath.Join(dir, "data"), Listen: wiretest.ReservedAddr(t),
 		URL: "pulsar://" + sc.cloud.proxy.Addr(), Listener: edgeListener, Fault: fault,
 	}
 	stamp := strconv.FormatInt(time.Now().UnixNano(), 36)

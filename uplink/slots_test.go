@@ -19,6 +19,7 @@ import (
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
 )
 
 // fewProducers is the limit of open producers in these tests.
@@ -194,7 +195,7 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 	fx := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
 	owners := map[string]string{}
-	dead := "pulsar://" + freeAddress(t)
+	dead := "pulsar://" + wiretest.ReservedAddr(t)
 
 	for i := range fewProducers {
 		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead

@@ -37,27 +37,28 @@ type peer struct {
 	ended   chan error
 }
 
+// freeAddress returns a loopback address that stays reserved until the process exits. Like Reserve in the main
+// module's wire/wiretest, it keeps a socket that is bound but does not listen.
 func freeAddress() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
-	defer l.Close()
-
-	// Leave a connection in TIME_WAIT, so that the kernel does not hand out the port again before
-	// the server binds it.
-	from, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		return "", err
-	}
-	defer from.Close()
-
-	to, err := l.Accept()
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return "", err
 	}
 
-	return l.Addr().String(), to.Close()
+	if err := syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1); err != nil {
+		return "", err
+	}
+
+	if err := syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+		return "", err
+	}
+
+	bound, err := syscall.Getsockname(fd)
+	if err != nil {
+		return "", err
+	}
+
+	return fmt.Sprint("127.0.0.1:", bound.(*syscall.SockaddrInet4).Port), nil
 }
 
 // start starts the server and waits until it listens.

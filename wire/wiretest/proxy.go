@@ -16,7 +16,7 @@ import (
 // ProxyOptions configures a Proxy.
 type ProxyOptions struct {
 	Target string // host:port of the server
-	Listen string // host:port for clients; empty selects a free loopback port
+	Listen string // host:port for clients; empty reserves a loopback port until Close
 	// Raw forwards bytes without parsing frames, for TLS and other protocols. DropFrames and
 	// OnFrame then have no effect, and once a connection has lost data in one direction, all later
 	// data in that direction is dropped too.
@@ -33,6 +33,7 @@ type ProxyOptions struct {
 type Proxy struct {
 	options ProxyOptions
 	addr    string // fixed at start, so that it can listen again after Refuse
+	release func() // ends the reservation of addr, if the proxy has made one
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -52,17 +53,22 @@ type Proxy struct {
 
 // StartProxy starts a proxy in mode Pass. It runs until Close.
 func StartProxy(o ProxyOptions) (*Proxy, error) {
+	release := func() {}
 	if o.Listen == "" {
-		o.Listen = "127.0.0.1:0"
+		var err error
+		if o.Listen, release, err = Reserve(); err != nil {
+			return nil, err
+		}
 	}
 
 	ln, err := net.Listen("tcp", o.Listen)
 	if err != nil {
+		release()
 		return nil, err
 	}
 
 	p := &Proxy{
-		options: o, addr: ln.Addr().String(),
+		options: o, addr: ln.Addr().String(), release: release,
 		changed: make(chan struct{}), links: map[*link]struct{}{},
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
@@ -77,7 +83,7 @@ func StartProxy(o ProxyOptions) (*Proxy, error) {
 // Addr returns the host:port for clients. It is the same in all modes.
 func (p *Proxy) Addr() string { return p.addr }
 
-// SetMode changes the mode. Leaving Refuse fails if another process has taken the port meanwhile.
+// SetMode changes the mode. Leaving Refuse can fail if ProxyOptions.Listen names a port that is not reserved.
 func (p *Proxy) SetMode(m Mode) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,6 +179,7 @@ func (p *Proxy) Close() error {
 
 	p.mu.Unlock()
 	p.running.Wait()
+	p.release()
 
 	return err
 }

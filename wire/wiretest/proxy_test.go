@@ -39,7 +39,7 @@ func newFixture(t *testing.T, raw bool) *fixture {
 		t.Fatal(err)
 	}
 
-	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), Raw: raw})
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), Listen: wiretest.ReservedAddr(t), Raw: raw})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -404,8 +404,13 @@ func TestProxyRawDropsRestOfStream(t *testing.T) {
 }
 
 func TestProxyUnreachable(t *testing.T) {
-	s := newFixture(t, false)
-	s.listener.Close()
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: wiretest.ReservedAddr(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+
+	s := &fixture{t: t, proxy: p}
 	if err := s.dial().ExpectClose(); err != nil {
 		t.Error(err)
 	}

@@ -110,7 +110,7 @@ func newFixture(t *testing.T, opts ...option) *fixture {
 // listen serves on loopback.
 func (f *fixture) listen() *fixture {
 	f.t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", wiretest.ReservedAddr(f.t))
 	if err != nil {
 		f.t.Fatal(err)
 	}

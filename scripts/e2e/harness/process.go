@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -15,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"wayside/wire/wiretest"
 )
 
 // Config describes how to start a broker.
@@ -176,25 +176,13 @@ func (b *syncBuffer) String() string {
 	return b.buf.String()
 }
 
-// issuedPorts holds the ports that FreeAddr has returned, which may not be bound yet.
-var issuedPorts sync.Map
-
-// FreeAddr returns an unused loopback address that it has not returned before. The port is below the
-// ephemeral range, so no outgoing connection takes it while a broker restarts, and above the range
-// that the shell scripts use. FreeAddr panics if it finds none.
+// FreeAddr returns a loopback address that stays reserved until the process exits, as [wiretest.Reserve]
+// describes. It panics if no port is free.
 func FreeAddr() string {
-	for range 1000 {
-		port := 15000 + rand.IntN(15000)
-		if _, issued := issuedPorts.LoadOrStore(port, true); issued {
-			continue
-		}
-
-		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
-			defer l.Close()
-
-			return l.Addr().String()
-		}
+	addr, _, err := wiretest.Reserve()
+	if err != nil {
+		panic(err)
 	}
 
-	panic("harness: no free port between 15000 and 30000")
+	return addr
 }

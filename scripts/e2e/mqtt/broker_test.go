@@ -2,14 +2,12 @@ package mqtt
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"os/user"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -66,9 +64,9 @@ type broker struct {
 
 func startBroker(t *testing.T, kind string, s settings, extra ...string) *broker {
 	t.Helper()
-	b := &broker{settings: s, t: t, kind: kind, dir: t.TempDir(), addr: freeAddr(), extra: extra}
+	b := &broker{settings: s, t: t, kind: kind, dir: t.TempDir(), addr: harness.FreeAddr(), extra: extra}
 	if s.scheme != "" {
-		b.addr2 = freeAddr()
+		b.addr2 = harness.FreeAddr()
 		b.writeCertificate("broker")
 	}
 
@@ -86,30 +84,6 @@ func startBroker(t *testing.T, kind string, s settings, extra ...string) *broker
 	b.start()
 
 	return b
-}
-
-// The ports are issued in turn from a random start, so that concurrent runs rarely meet.
-var (
-	portStart   = rand.Uint32()
-	portsIssued atomic.Uint32
-)
-
-// freeAddr returns an unused loopback address between the range of harness.FreeAddr and the ephemeral
-// range. These tests use so many ports that they would take those of other tests' restarting brokers.
-// It dials instead of listening, because a process that is being started can inherit a listener.
-func freeAddr() string {
-	const first, count = 30000, 2768
-	for range count {
-		addr := fmt.Sprint("127.0.0.1:", first+(portStart+portsIssued.Add(1))%count)
-		conn, err := net.Dial("tcp", addr)
-		if err != nil {
-			return addr
-		}
-
-		conn.Close()
-	}
-
-	panic("no free port")
 }
 
 func (b *broker) path(name string) string { return filepath.Join(b.dir, name) }
@@ -156,8 +130,8 @@ func (b *broker) startWayside() {
 	process := harness.StartBrokerWith(b.t, harness.Config{
 		Command:   []string{harness.Env(b.t, "WAYSIDE_BINARY")},
 		Dir:       b.path("data"),
-		Addr:      freeAddr(),
-		AdminAddr: freeAddr(),
+		Addr:      harness.FreeAddr(),
+		AdminAddr: harness.FreeAddr(),
 		Args:      append(harness.Set(append(set, b.extra...)...), "--mqtt", b.addr),
 	})
 	b.t.Cleanup(func() { logOnFailure(b.t, wayside, process.Log()) })

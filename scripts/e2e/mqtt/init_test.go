@@ -27,16 +27,17 @@ func startInitialized(t *testing.T) *initialized {
 
 	t.Parallel()
 	dir := t.TempDir()
-	addr := freeAddr()
+	addr := harness.FreeAddr()
+	listeners := harness.Set("listen.mqtt_tls="+addr, "listen.mqtt="+harness.FreeAddr(),
+		"listen.admin_tls="+harness.FreeAddr())
 	config := filepath.Join(dir, "wayside.yaml")
 	harness.Run(t, "init", "--dir", dir).Want(t, harness.ExitOK, "Password: ", harness.Any)
 	process := harness.StartBrokerWith(t, harness.Config{
 		Command:   []string{harness.Env(t, "WAYSIDE_BINARY")},
 		Dir:       filepath.Join(dir, "data"),
-		Addr:      freeAddr(),
-		AdminAddr: freeAddr(),
-		Args: append(harness.Set("listen.mqtt_tls="+addr, "listen.mqtt="+freeAddr(), "listen.admin_tls="+freeAddr()),
-			"-c", config),
+		Addr:      harness.FreeAddr(),
+		AdminAddr: harness.FreeAddr(),
+		Args:      append(listeners, "-c", config),
 	})
 	t.Cleanup(func() { logOnFailure(t, wayside, process.Log()) })
 	added := harness.Run(t, "users", "add", initUser, "-c", config)
@@ -134,7 +135,7 @@ func TestBuiltInitServesHomeAssistant(t *testing.T) {
 		retained("tele/boiler/celsius", "21.5", 1))
 
 	for _, protocol := range []string{"3.1.1", "5"} {
-		_, httpPort, _ := net.SplitHostPort(freeAddr())
+		_, httpPort, _ := net.SplitHostPort(harness.FreeAddr())
 		home := startProgram(t, command(harness.Env(t, "WAYSIDE_HOME_ASSISTANT"), "homeassistant/home.py",
 			t.TempDir(), httpPort, b.port, b.ca, initUser, b.password, protocol))
 		wantPayload(t, pump, "ON")

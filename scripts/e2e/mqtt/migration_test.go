@@ -110,7 +110,7 @@ func startMigratedSite(t *testing.T) *migratedSite {
 
 	me, err := user.Current()
 	harness.Must(t, err)
-	_, port, _ := net.SplitHostPort(freeAddr())
+	_, port, _ := net.SplitHostPort(harness.FreeAddr())
 	s.write("mosquitto.conf", "user "+me.Username+"\n"+strings.NewReplacer(
 		"listener 11884", "listener "+port,
 		"/var/lib/mosquitto", s.dir,

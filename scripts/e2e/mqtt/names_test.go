@@ -30,14 +30,15 @@ func startSite(t *testing.T, config string) *site { return startSiteOn(t, false,
 // startSiteOn is like startSite, with a value for harness.Config.SDCard.
 func startSiteOn(t *testing.T, sdCard bool, config string) *site {
 	cloud := harness.StartBrokerWith(t, harness.Config{
-		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: freeAddr(), AdminAddr: freeAddr(),
+		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(),
+		Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr(),
 		Args: harness.Set("topics.deduplication=true", "namespaces={public/default: {retention: 1d}}"),
 	})
 	s := &site{
-		broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()},
+		broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: harness.FreeAddr()},
 		cloud:  cloud,
 		link:   cloud.Proxy(),
-		kafka:  freeAddr(),
+		kafka:  harness.FreeAddr(),
 		sdCard: sdCard,
 	}
 	s.file = s.path("wayside.yaml")
@@ -57,8 +58,8 @@ func (s *site) start() {
 	process := harness.StartBrokerWith(s.t, harness.Config{
 		Command:   []string{harness.Env(s.t, "WAYSIDE_BINARY")},
 		Dir:       s.path("data"),
-		Addr:      freeAddr(),
-		AdminAddr: freeAddr(),
+		Addr:      harness.FreeAddr(),
+		AdminAddr: harness.FreeAddr(),
 		Args:      []string{"-c", s.file, "--mqtt", s.addr, "--set", "listen.kafka=" + s.kafka},
 		SDCard:    s.sdCard,
 	})

@@ -50,7 +50,7 @@ func TestBuiltFileThatWouldStopTheNextStartIsAWarning(t *testing.T) {
 	s.write("acl", "nonsense\n")
 	wantWarningUntilFixed("mqtt.acl_file")
 
-	s.edit(valid + "\nlisten: {http: '" + freeAddr() + "'}")
+	s.edit(valid + "\nlisten: {http: '" + harness.FreeAddr() + "'}")
 	_, message := s.health("config_invalid")
 	want(t, "the warning for a valid edit that needs a restart", message, "")
 }

@@ -63,7 +63,7 @@ func initialize(t *testing.T, dir, protocols, more string) map[string]string {
 	text := regexp.MustCompile(`(?m)^  \w+: "[\d.]*:\d+"$`).ReplaceAllStringFunc(readFile(t, dir, "wayside.yaml"),
 		func(line string) string {
 			key, _, _ := strings.Cut(strings.TrimSpace(line), ":")
-			addrs[key] = freeAddr()
+			addrs[key] = harness.FreeAddr()
 			return fmt.Sprintf("  %s: %q", key, addrs[key])
 		})
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "wayside.yaml"), []byte(text+more), 0o600))

@@ -50,7 +50,7 @@ func TestBuiltNodeREDSample(t *testing.T) {
 	runSample(t, "node-red.json", func(t *testing.T, b *broker, flow string) {
 		dir := t.TempDir()
 		start := func() *program {
-			_, port, _ := net.SplitHostPort(freeAddr())
+			_, port, _ := net.SplitHostPort(harness.FreeAddr())
 			return startProgram(t, command("node", harness.Env(t, "WAYSIDE_NODE_RED")+"/red.js",
 				"--userDir", dir, "--port", port, "-D", "uiHost=127.0.0.1", "--no-telemetry", flow))
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"wayside/uplink/internal/netlink/netnstest"
+	"wayside/wire/wiretest"
 )
 
 // openFiles visits the descriptors of this process.
@@ -157,9 +158,8 @@ func TestMeter(t *testing.T) {
 	awaitTotal(4*chunk, nil, "opened and closed between two polls")
 
 	d := net.Dialer{Control: m.Track}
-	server.Close()
 	refused := total()
-	if c, err := d.Dial("tcp", server.Addr().String()); err == nil {
+	if c, err := d.Dial("tcp", wiretest.ReservedAddr(t)); err == nil {
 		c.Close()
 		t.Fatal("dialing a closed port succeeded")
 	}

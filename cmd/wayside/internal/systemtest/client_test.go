@@ -2,7 +2,6 @@ package systemtest
 
 import (
 	"encoding/json"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -16,13 +15,7 @@ import (
 
 func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	url := "pulsar://" + l.Addr().String()
-	l.Close()
+	url := "pulsar://" + unusedAddress(t)
 
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
 		run(t, "", append(args, "--url", url)...).

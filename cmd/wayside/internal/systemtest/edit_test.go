@@ -135,7 +135,10 @@ func TestPreviewOpensNoFile(t *testing.T) {
 
 func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "namespaces: {a/b: {retention: 1h}}")
-	b := serve(t, "data", "-c", "f.yaml")
+
+	// Other ports at a restart would be an edit too.
+	args := []string{"-c", "f.yaml", "--listen", unusedAddress(t), "--admin", unusedAddress(t)}
+	b := serve(t, "data", args...)
 	client := b.client()
 	newConsumer(t, client, "a/b/t", "s").Close()
 	publish(t, newProducer(t, client, producerOptions("a/b/t")), strings.Repeat("x", 2<<20))
@@ -148,7 +151,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 
 	b.stop()
 
-	b = serve(t, "data", "-c", "f.yaml")
+	b = serve(t, "data", args...)
 	for _, want := range append(effects, "storage.quota: 1GiB -> 1MiB", "namespaces: removed a/b {retention: 1h}") {
 		if !strings.Contains(b.stderr(), want) {
 			t.Errorf("the log lacks %q:\n%s", want, b.stderr())
@@ -156,7 +159,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 	}
 
 	b.stop()
-	if b = serve(t, "data", "-c", "f.yaml"); strings.Contains(b.stderr(), "configuration changed") {
+	if b = serve(t, "data", args...); strings.Contains(b.stderr(), "configuration changed") {
 		t.Errorf("a start without an edit reports one:\n%s", b.stderr())
 	}
 }

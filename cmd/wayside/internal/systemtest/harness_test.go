@@ -9,7 +9,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -29,6 +28,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/wire/wiretest"
 )
 
 // TestMain checks for goroutine leaks, except for two in the client library: a closed producer's
@@ -254,7 +254,8 @@ type testBroker struct {
 	admin string // admin URL
 }
 
-// serve starts a broker on free ports of the loopback interface and waits until it is ready.
+// serve starts a broker on the loopback interface and waits until it is ready. Its Pulsar and admin ports stay
+// reserved until the test ends, so they refuse connections after a stop, and another broker can listen on them.
 //
 // Under -short it raises limits.memory. A daemon applies that limit to its whole process, which here holds several
 // brokers and their clients. At the default, they can leave the garbage collector too little room.
@@ -272,10 +273,12 @@ func serve(t *testing.T, dir string, args ...string) *testBroker {
 // for tests that depend on the limit.
 func serveAsConfigured(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
+	args = append([]string{"--listen", unusedAddress(t), "--admin", unusedAddress(t)}, args...)
+
 	return start(t, cmdtest.Env(), serveArgs(dir, args...)...).ready()
 }
 
-// serveArgs returns the arguments that serve uses.
+// serveArgs returns the arguments for a broker on any free ports. Later flags override earlier ones.
 func serveArgs(dir string, args ...string) []string {
 	return append([]string{
 		"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json",
@@ -581,17 +584,10 @@ const fastMaintenance = "topics.backlog_check_interval=100ms"
 // smallSegments is for tests that copy or compare a data directory many times. By default, a segment has 16 MiB.
 const smallSegments = "storage.segment_size=1MiB"
 
-// unusedAddress returns a loopback address on which nothing listens. Its host is not 127.0.0.1, so the
-// broker of another test cannot take the port.
+// unusedAddress returns a loopback address that refuses connections, unless the test starts a server on it.
 func unusedAddress(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.2:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	return l.Addr().String()
+	return wiretest.ReservedAddr(t)
 }
 
 func marshal(t *testing.T, v any) []byte {
