@@ -226,6 +226,13 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 			"/admin/v2/persistent/"+p.name+"/plant/readings-partition-0/stats", "")
 		return strings.Contains(stats, `"publishers":[]`) && g.UplinkStatus().Downlinks[0].State != api.Connected
 	})
+
+	// Pulsar's refusal does not mention the token, so the status does.
+	g.publish("tele/boiler", "2")
+	harness.Eventually(t, "the route and the downlink to report a revoked token", func() bool {
+		words := strings.Fields(harness.Run(t, "status", "--admin", g.AdminURL).Stdout) // it wraps its lines
+		return strings.Count(strings.Join(words, " "), "the token may be revoked") >= 2
+	})
 	g.Kill()
 
 	p.sendCommand("pump-7", "kept")
