@@ -83,7 +83,7 @@ var layers = []struct {
 		slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
 			"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty")),
 	},
-	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
+	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("doctor", "creds", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("components", "config", "host", "exit", "tty"))},

@@ -117,7 +117,7 @@ func TestCloudFleetEditKeepsTheSettingsOfEachSite(t *testing.T) {
 
 	for _, name := range names {
 		g := p.startWithOwnSettings(name)
-		g.apply(g.fleet).Want(t, harness.ExitOK, "restart required", "The cloud accepted the connection.")
+		g.apply(g.fleet).Want(t, harness.ExitOK, "restart required", "The cloud accepted a test connection")
 		g.restart()
 		harness.Must(t, g.publish("home/"+name))
 
@@ -133,6 +133,7 @@ func TestCloudFleetEditKeepsTheSettingsOfEachSite(t *testing.T) {
 
 		harness.Must(t, g.publish("home/"+name))
 		g.run("uplink", "wait").Want(t, harness.ExitOK, harness.Any, harness.Any)
+
 		for _, topic := range []string{"mqtt", "own", "shared"} {
 			g.run("sub", topic, "--from", "earliest", "-n", "2").Want(t, harness.ExitOK, "1\n3\n", harness.Any)
 		}
@@ -144,6 +145,7 @@ func TestCloudFleetEditKeepsTheSettingsOfEachSite(t *testing.T) {
 			t.Errorf("%s has lost its expected sensor:\n%s", name, settings)
 		}
 
+		g.restart() // No sensor reports before the next edits.
 		g.wantBadEditsRefused()
 	}
 }
@@ -175,6 +177,12 @@ func (g *dropInGateway) wantBadEditsRefused() {
 
 	if after := g.settings(); after != before {
 		g.t.Errorf("refused edits have changed the settings from\n%s\nto\n%s", before, after)
+	}
+
+	if os.Geteuid() == 0 { // A file can also become unreadable at its present path.
+		harness.Must(g.t, os.Chmod(g.path("cloud.token"), 0o600))
+		g.apply(strings.Replace(g.fleet, url, strings.Replace(url, "127.0.0.1", "localhost", 1), 1)).
+			Want(g.t, harness.ExitFailed, "", "cloud.token: permission denied")
 	}
 }
 

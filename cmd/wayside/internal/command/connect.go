@@ -94,7 +94,7 @@ func (env *Env) brokerConfig(flag string) (*config.Loaded, error) {
 		cfg, _ = config.Load("", nil, variables) // The defaults apply despite an invalid variable.
 		return &cfg, nil
 	case err != nil && file != "":
-		env.Warn([]string{file + " has errors, so the broker's address may be wrong; see wayside config check"})
+		env.Warn([]string{"the configuration has errors, so the broker's address may be wrong; see wayside config check"})
 	}
 
 	if file == "" || file != env.InstalledConfig { // The installed broker is no user's own.

@@ -3,9 +3,11 @@ package config
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -109,8 +111,8 @@ func ReadDropIns(file string, replacements ...DropIn) ([]DropIn, error) {
 	return all, firstErr
 }
 
-// Files returns the names of the main file and of the drop-ins.
-func (in Input) Files() (names []string) {
+// files returns the names of the main file and of the drop-ins.
+func (in Input) files() (names []string) {
 	if in.File != "" {
 		names = append(names, in.File)
 	}
@@ -120,6 +122,20 @@ func (in Input) Files() (names []string) {
 	}
 
 	return names
+}
+
+var keyInMessage = regexp.MustCompile(`[a-z]+(\.[a-z0-9_]+)+`)
+
+// locateWithOtherKey is like Locate. If the message names a key that another file sets, it adds that place.
+func (l *Loaded) locateWithOtherKey(p setting.Problem) FieldError {
+	located := l.Locate(p)
+	for _, key := range keyInMessage.FindAllString(p.Message, -1) {
+		if at, ok := l.origins[key]; ok && len(l.Input.DropIns) > 0 && at.source != located.pos.source {
+			located.message += fmt.Sprintf(" (%s is set in %v)", key, at.position(at.node))
+		}
+	}
+
+	return located
 }
 
 // isInJoinedList reports whether path is that of one of joinedLists, or leads into one.
@@ -134,7 +150,7 @@ func isInJoinedList(path string) bool {
 func (l *Loaded) locateInJoinedList(p setting.Problem, lookupEnv func(string) (string, bool)) FieldError {
 	located := l.Locate(p)
 	var involved, leftOut []string
-	for _, file := range l.Input.Files() {
+	for _, file := range l.Input.files() {
 		trial, _, _ := l.Input.decode(lookupEnv, append(leftOut, file)) // The whole input has been decoded.
 		problems := trial.validate()
 		i := slices.IndexFunc(problems, func(q setting.Problem) bool { return q.Message == p.Message })

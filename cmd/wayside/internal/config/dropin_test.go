@@ -132,6 +132,13 @@ uplink:
 	}
 }
 
+func TestConflictOfTwoSettingsNamesBothFiles(t *testing.T) {
+	_, err := loadFiles(t, "listen: {kafka: ':9092'}", "fleet.yaml", "listen: {http: ':9092'}")
+	if got := exit.Lines(err)[0]; !strings.Contains(got, "f.yaml:1:") || !strings.Contains(got, "f.d/fleet.yaml:1:") {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestUnreadableDropInsAreErrors(t *testing.T) {
 	for name, c := range map[string]struct {
 		create func() error

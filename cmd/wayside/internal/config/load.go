@@ -87,7 +87,7 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 			if len(in.DropIns) > 0 && isInJoinedList(p.Path) {
 				errs = append(errs, l.locateInJoinedList(p, lookupEnv))
 			} else {
-				errs = append(errs, l.Locate(p))
+				errs = append(errs, l.locateWithOtherKey(p))
 			}
 		}
 	}
@@ -323,7 +323,7 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 // Source returns the names of the configuration's files, or "built-in defaults", and says whether the
 // environment has set keys too.
 func (l *Loaded) Source() string {
-	source := cmp.Or(strings.Join(l.Input.Files(), ", "), "built-in defaults")
+	source := cmp.Or(strings.Join(l.Input.files(), ", "), "built-in defaults")
 	if l.fromEnv {
 		source += " and environment"
 	}

@@ -35,6 +35,7 @@ type routeHistory struct {
 	Edits   int          `json:"edits"`
 	Current []knownRoute `json:"current"`
 	Former  []knownRoute `json:"former,omitempty"` // removed or changed, and not known to be replaced
+	Active  []seenTopic  `json:"active,omitempty"` // at the last clean stop, one for each route
 }
 
 // knownRoute is the selection of a current or former route. Each MQTT filter in a list counts as a route. So does
@@ -63,6 +64,10 @@ type seenTopic struct {
 	label string        // the name for display
 }
 
+func (t seenTopic) isSame(other seenTopic) bool {
+	return t.MQTT == other.MQTT && (t.MQTT != "" || t.Topic == other.Topic)
+}
+
 func (r knownRoute) equal(other knownRoute) bool {
 	return r.Rule == other.Rule && r.From == other.From && r.MQTT == other.MQTT && slices.Equal(r.Except, other.Except)
 }
@@ -80,10 +85,15 @@ func (r knownRoute) selects(t seenTopic) bool {
 	return t.MQTT != "" && matches(r.MQTT) && !slices.ContainsFunc(r.Except, matches)
 }
 
-// loses reports whether r selects t, but routes do not. The input of a rule counts only for the same rule, so that an
-// alarm rule does not hide a mistake in a route or in another rule for the same topics.
+// loses reports whether r selects t, but routes do not.
 func (r knownRoute) loses(t seenTopic, routes []knownRoute) bool {
-	return r.selects(t) && !slices.ContainsFunc(routes, func(other knownRoute) bool {
+	return r.selects(t) && !r.isCovered(t, routes)
+}
+
+// isCovered reports whether one of routes selects t in place of r. The input of a rule counts only for the same rule,
+// so that an alarm rule does not hide a mistake in a route or in another rule for the same topics.
+func (r knownRoute) isCovered(t seenTopic, routes []knownRoute) bool {
+	return slices.ContainsFunc(routes, func(other knownRoute) bool {
 		return (other.Rule == "" || other.Rule == r.Rule) && other.selects(t)
 	})
 }
@@ -223,7 +233,16 @@ type routeWatch struct {
 	history routeHistory
 	saved   string // the stored value
 
-	unrouted atomic.Pointer[knownRoute] // a copy of the first former route with an Unrouted topic, or nil
+	unrouted      atomic.Pointer[knownRoute] // a copy of the first former route with an Unrouted topic, or nil
+	activeAtStart []seenTopic                // history.Active as it was loaded
+}
+
+// save stores the history if it has changed, and waits for the commit. The caller holds mu.
+func (w *routeWatch) save(store edge.Store) {
+	value, _ := json.Marshal(&w.history) // strings and integers cannot fail
+	if string(value) != w.saved && host.StoreValue(store, routeHistoryKey, string(value)) == nil {
+		w.saved = string(value) // The store logs a failure, and the next check retries.
+	}
 }
 
 // loadRouteHistory restores the routes of earlier runs, and compares them with the configured ones.
@@ -240,6 +259,8 @@ func (s *server) loadRouteHistory() error {
 			"err", err)
 	}
 
+	w.activeAtStart = w.history.Active
+	s.push("active topics", s.saveActiveTopics)
 	s.checkRoutes()
 
 	return nil
@@ -266,10 +287,7 @@ func (s *server) checkRoutes() {
 		unrouted = new(w.history.Former[i])
 	}
 
-	value, _ := json.Marshal(&w.history) // strings and integers cannot fail
-	if string(value) != w.saved && host.StoreValue(s.store, routeHistoryKey, string(value)) == nil {
-		w.saved = string(value) // The store logs a failure, and the next check retries.
-	}
+	w.save(s.store)
 
 	if old := w.unrouted.Swap(unrouted); (old == nil) != (unrouted == nil) {
 		s.wakeHealthMonitor()

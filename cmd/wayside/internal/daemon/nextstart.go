@@ -47,30 +47,28 @@ func (s *server) checkNextStart() {
 	s.wakeHealthMonitor()
 }
 
-// findStartProblems returns the fatal problems of the configuration on disk. A problem that belongs to no single
-// setting has the files that it names as its key, or else the configuration's source.
+// findStartProblems returns the fatal problems of the configuration on disk.
 func (s *server) findStartProblems() []problem {
 	if info, err := os.Stat(s.Input.File); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return nil // Reading a pipe again could block.
 	}
 
 	cfg, err := s.load()
-	inSource := func(err error) []problem {
-		message := strings.Join(exit.Lines(err), "; ")
-		named := slices.DeleteFunc(cfg.Input.Files(), func(file string) bool { return !strings.Contains(message, file) })
-
-		return []problem{{cmp.Or(strings.Join(named, ", "), s.Source()), message, true}}
-	}
 	if err != nil {
-		return inSource(err)
+		return s.problemInFiles(err)
 	}
 
 	if cfg.Input.File != s.Input.File { // Without the installed file, a start would use the defaults.
-		return inSource(os.ErrNotExist)
+		return s.problemInFiles(os.ErrNotExist)
 	}
 
+	return s.findProblemsOfRestart(&cfg)
+}
+
+// findProblemsOfRestart returns the fatal problems that a restart with cfg would have.
+func (s *server) findProblemsOfRestart(cfg *config.Loaded) []problem {
 	if err := s.checkConfigRestored(); err != nil {
-		return inSource(err)
+		return s.problemInFiles(err)
 	}
 
 	c := &checker{}
@@ -78,10 +76,12 @@ func (s *server) findStartProblems() []problem {
 		_, err := host.InspectDataDir(cfg.Storage.Path)
 		c.report("storage.path", err)
 	} else if err := s.noteComponentEffects(&component.Edit{Site: cfg.Site()}, &cfg.Config); err != nil {
-		return inSource(err)
+		return s.problemInFiles(err)
 	}
 
-	s.tryListeners(c, &cfg.Config)
+	for _, spec := range cfg.Listeners() {
+		c.report(spec.Key, s.tryListener(spec))
+	}
 
 	// The credential files in use have their own health codes.
 	c.checkFiles(&cfg.Config, slices.DeleteFunc(credentialFiles(&cfg.Config), s.usesCredentialFile))
@@ -89,16 +89,25 @@ func (s *server) findStartProblems() []problem {
 	return slices.DeleteFunc(c.problems, func(p problem) bool { return !p.fatal })
 }
 
+// problemInFiles returns err as a problem that belongs to no single setting. Its key lists the files that err names,
+// or else is the configuration's source.
+func (s *server) problemInFiles(err error) []problem {
+	message := strings.Join(exit.Lines(err), "; ")
+	dropIns, dirErr := config.DropIns(s.Input.File)
+	if dirErr != nil {
+		dropIns = []string{config.DropInDir(s.Input.File)}
+	}
+
+	files := append([]string{s.Input.File}, dropIns...)
+	named := slices.DeleteFunc(files, func(file string) bool { return !strings.Contains(message, file) })
+
+	return []problem{{cmp.Or(strings.Join(named, ", "), s.Source()), message, true}}
+}
+
 func (s *server) usesCredentialFile(f *creds.ReloadingFile) bool {
 	return slices.ContainsFunc(slices.Concat(s.inbound.Files, s.uplinkFiles), func(used *creds.ReloadingFile) bool {
 		return used.Key == f.Key && slices.Equal(used.Paths, f.Paths)
 	})
-}
-
-func (s *server) tryListeners(c *checker, cfg *config.Config) {
-	for _, spec := range cfg.Listeners() {
-		c.report(spec.Key, s.tryListener(spec))
-	}
 }
 
 // tryListener binds and closes the address of spec, unless the broker listens there.

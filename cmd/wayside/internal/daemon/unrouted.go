@@ -1,6 +1,8 @@
 package daemon
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,20 +25,25 @@ const (
 func (s *server) describeUnrouted(before, after *config.Config) string {
 	old := s.configuredRoutes(before)
 	next := s.configuredRoutes(after)
-	removed := routesOnlyIn(old, next)
 	added := routesOnlyIn(next, old)
+	layout := after.Layout()
 
 	var names []string
-	for _, t := range s.seenTopics() {
-		i := slices.IndexFunc(removed, func(r knownRoute) bool { return r.loses(t, next) })
-		if i < 0 || t.age >= activeTime {
+	for _, t := range s.activeTopics() {
+		moved := t // mqtt.mappings can store an MQTT topic in another local topic
+		if t.MQTT != "" {
+			moved.Topic = layout.Mapped(t.MQTT)[0].String()
+		}
+
+		i := slices.IndexFunc(old, func(r knownRoute) bool { return r.selects(t) && !r.isCovered(moved, next) })
+		if i < 0 {
 			continue
 		}
 
-		if removed[i].Rule == "" {
+		if old[i].Rule == "" {
 			names = append(names, t.label)
-		} else if !slices.ContainsFunc(added, func(r knownRoute) bool { return r.selects(t) }) { // not a renamed rule
-			names = append(names, fmt.Sprintf("%s (was forwarded through rule %s)", t.label, removed[i].Rule))
+		} else if !slices.ContainsFunc(added, func(r knownRoute) bool { return r.selects(moved) }) { // not renamed
+			names = append(names, fmt.Sprintf("%s (was forwarded through rule %s)", t.label, old[i].Rule))
 		}
 	}
 
@@ -52,6 +59,47 @@ func (s *server) describeUnrouted(before, after *config.Config) string {
 
 	return fmt.Sprintf("no route selects %s any more, so new messages stay on the gateway: %s",
 		units.Count(len(names), "active topic"), list)
+}
+
+// activeTopics returns the topics that have recently received a message. Until this run has lasted for activeTime, it
+// adds those that the last clean stop has saved, because their sensors may not have reported yet.
+func (s *server) activeTopics() []seenTopic {
+	topics := slices.DeleteFunc(s.seenTopics(), func(t seenTopic) bool { return t.age >= activeTime })
+	if time.Since(s.started) >= activeTime {
+		return topics
+	}
+
+	var saved []seenTopic
+	for _, t := range s.routeWatch.activeAtStart {
+		t.label = cmp.Or(t.MQTT, t.Topic)
+		saved = append(saved, t)
+		topics = slices.DeleteFunc(topics, t.isSame)
+	}
+
+	return append(saved, topics...)
+}
+
+// saveActiveTopics stores one active topic of each route for the next run.
+func (s *server) saveActiveTopics(context.Context) error {
+	topics := s.activeTopics()
+
+	var examples []seenTopic
+	for _, r := range s.configuredRoutes(&s.current.Load().Config) {
+		if i := slices.IndexFunc(topics, r.selects); i >= 0 && !slices.ContainsFunc(examples, topics[i].isSame) {
+			examples = append(examples, topics[i])
+		}
+	}
+
+	w := &s.routeWatch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if len(examples)+len(w.history.Active) > 0 {
+		w.history.Active = examples
+		w.save(s.store)
+	}
+
+	return nil
 }
 
 func routesOnlyIn(routes, others []knownRoute) []knownRoute {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -19,17 +18,8 @@ import (
 	"wayside/uplink"
 )
 
-// TestCloud is like [Run], but checks only the connection to the cloud, and blocks for at most a minute. It writes
-// its progress to w, and returns a line for each warning or failure. Without an uplink, it does nothing and works.
-func TestCloud(ctx context.Context, w io.Writer, cfg *config.Loaded) (problems []string, works bool) {
-	if cfg.Uplink.URL == "" {
-		return nil, true
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-
-	fmt.Fprintf(w, "Testing %s\n", cfg.Uplink.URL)
+// TestCloud is like [Run], but checks only the connection to the cloud. It returns a line for each warning or failure.
+func TestCloud(ctx context.Context, cfg *config.Loaded) (problems []string, works bool) {
 	works = true
 	d := &doctor{Loaded: *cfg, emit: func(f Finding) {
 		works = works && f.Severity != Fail
@@ -38,9 +28,6 @@ func TestCloud(ctx context.Context, w io.Writer, cfg *config.Loaded) (problems [
 		}
 	}}
 	d.checkUplink(ctx)
-	if works {
-		fmt.Fprintln(w, "The cloud accepted the connection.")
-	}
 
 	return problems, works
 }

@@ -97,8 +97,9 @@ func TestApplyNeverInstallsAnInvalidFile(t *testing.T) {
 	for text, want := range map[string]string{
 		unknownKey:  "wayside.d/fleet.yaml:1:11: storage.qouta: unknown setting",
 		missingFile: "none: no such file",
-		"uplink: {routes: [{name: site, from: x}]}":       "the conflict is between " + s.mainFile + " and ",
-		"listen: {mqtt: '" + taken.Addr().String() + "'}": "address already in use",
+		"storage: {path: " + filepath.Join(s.dir, "none/data") + "}": "storage.path: ",
+		"uplink: {routes: [{name: site, from: x}]}":                  "the conflict is between " + s.mainFile + " and ",
+		"listen: {mqtt: '" + taken.Addr().String() + "'}":            "address already in use",
 	} {
 		s.apply(text, "--force").want(t, exit.Usage, "", want)
 		s.wantInstalled(s.fleet)
@@ -147,6 +148,39 @@ func TestApplySaysWhatNeedsARestartAndProtectsPendingEdits(t *testing.T) {
 	s.apply(s.fleet+"\nmqtt: {acl_file: ''}").want(t, exit.Failure, "", "mqtt.acl_file is unset")
 }
 
+func TestApplyKnowsTheActiveTopicsOfTheRunBeforeARestart(t *testing.T) {
+	t.Parallel()
+	s := startApplySite(t)
+	for range 2 {
+		s.broker.stop()
+		s.broker = start(t, cmdtest.Env(), "serve", "-c", s.mainFile).ready()
+		s.apply("uplink: {routes: [{from: Readings}]}").want(t, exit.Failure, "", "1 active topic")
+	}
+
+	s.apply("uplink: {routes: [{from: readings}, {from: unused}]}").want(t, exit.OK, anything, anything)
+	s.apply(s.fleet).want(t, exit.OK, "removed {from: unused}", anything)
+}
+
+func TestApplyRefusesAMappingThatMovesATopicAwayFromItsRoute(t *testing.T) {
+	t.Parallel()
+	s := startApplySite(t)
+	run(t, "", "pub", "home/hall", "-m", "1", "-c", s.mainFile).want(t, exit.OK, anything, anything)
+	const routes = "uplink: {routes: [{from: readings}, {from: mqtt}]}"
+	s.apply(routes).want(t, exit.OK, anything, anything)
+	s.apply(routes+"\nmqtt: {mappings: [{filter: home/#, topic: other}]}").want(t, exit.Failure, "", "home/hall")
+}
+
+func TestApplyTestsTheCloudWithTheBrokersFlags(t *testing.T) {
+	t.Parallel()
+	s := startApplySite(t)
+	s.broker.stop()
+	writeInto(t, s.dir, "wayside.yaml", strings.Replace(filesIn(s.dir)["wayside.yaml"], s.cloud.url, "", 1))
+	s.broker = start(t, cmdtest.Env(), "serve", "-c", s.mainFile, "--set", "uplink.url="+s.cloud.url).ready()
+
+	text := "uplink: {routes: [{from: readings}], proxy: {url: 'http://" + unusedAddress(t) + "'}}"
+	s.apply(text).want(t, exit.Failure, "", "the cloud test failed for "+s.cloud.url)
+}
+
 func TestBrokerWatchesItsDropIns(t *testing.T) {
 	t.Parallel()
 	s := startApplySite(t)
@@ -176,7 +210,7 @@ func TestStagedCheckReadsOnlyTheStagedFile(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), "-c", configFile(t, "log: {level: info}"))
 	const get = "GET /admin/v2/wayside/config/staged/"
-	b.wantResponse(get+"fleet.yaml", http.StatusUnprocessableEntity, ".staged: no such file")
+	b.wantResponse(get+"fleet.yaml", http.StatusConflict, "no drop-in is staged")
 	b.wantResponse(get+"..%2Fother.yaml", http.StatusBadRequest, "NAME.yaml")
 }
 

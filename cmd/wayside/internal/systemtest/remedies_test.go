@@ -461,8 +461,9 @@ func (s *remedySite) runAsPrinted(command string) {
 	}
 
 	res := run(s.t, "", slices.Insert(args, end, flags...)...)
-	// the cloud refuses the message again
-	mayFail := readOnly.MatchString(command) || strings.Contains(command, "dlq retry")
+	isRefusedAgain := strings.Contains(command, "dlq retry")
+	hasRemovedRoute := strings.Contains(res.stderr, "active topics have lost their route")
+	mayFail := readOnly.MatchString(command) || isRefusedAgain || hasRemovedRoute
 	if res.code == exit.Usage || (res.code != exit.OK && !mayFail) {
 		s.t.Fatalf("wayside %s: %+v", command, res)
 	}

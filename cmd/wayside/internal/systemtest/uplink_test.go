@@ -200,7 +200,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		"route a is configured; remove it from uplink.routes and reload first\n")
 	up("routes", "delete").want(t, exit.Usage, "", "missing ROUTE: see wayside uplink routes delete --help")
 	writeUplinkConfig(t, file, "[{name: b, from: in-b}]")
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, anything, "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "active topics have lost their route")
 	const text = "route a is no longer configured and holds 1 message ("
 	for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(up("status").stdout, text); {
 		if time.Now().After(end) {
@@ -356,8 +356,8 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	b := serve(t, dir, "-c", file)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	writeUplinkConfig(t, file, "[]")
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK,
-		"route any no longer forwards public/default/a: its backlog of 1 message is kept", "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure,
+		"route any no longer forwards public/default/a: its backlog of 1 message is kept", "lost their route")
 	writeUplinkConfig(t, file, "[{from: a}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "route a forwards public/default/a again", "")
 	b.stop()

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -15,7 +13,6 @@ import (
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
-	"wayside/cmd/wayside/internal/doctor"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/uplink/api"
@@ -27,10 +24,11 @@ func configApplyCommand(env *command.Env) *cobra.Command {
 		Short: "Check a drop-in, install it and reload the broker",
 		Long: "Installs FILE under its own name in the drop-in directory, which is /etc/wayside/wayside.d for the " +
 			"installed configuration, or changes nothing. The running broker first checks the result as a reload " +
-			"would. If uplink.url, uplink.tls, uplink.auth or uplink.proxy changes, the command also tests the " +
-			"connection to the cloud. It says if a setting needs a restart.\n\n" +
+			"would. If uplink.url, uplink.tls, uplink.auth or uplink.proxy changes, it also tests the " +
+			"connection to the cloud, for up to 25 seconds. The command says if a setting needs a restart.\n\n" +
 			"Without --force, it refuses the file if the cloud test fails, the broker is stopped, active topics lose " +
-			"their route, auth.enabled goes off, or mqtt.acl_file is unset. It never installs an invalid file.\n\n" +
+			"their route, auth.enabled goes off, or mqtt.acl_file is unset. Even --force does not install an " +
+			"invalid file, but if the broker is stopped, only the checks of wayside config check apply.\n\n" +
 			"Exit status: 0 installed, 1 refused, 2 invalid.",
 		Example: "  sudo wayside config apply fleet.yaml",
 		Args:    command.Exactly("FILE"),
@@ -157,83 +155,43 @@ func (a *applier) check(ctx context.Context) (isRunning bool, _ error) {
 	var result daemon.StagedResult
 	path := daemon.StagedPath + adminclient.Segment(filepath.Base(a.dropIn.File))
 	err := a.client.Call(ctx, http.MethodGet, path, nil, &result)
-	isRunning = !hasExitCode(err, exit.Unreachable)
-	if isRunning && err != nil {
-		return true, err
-	}
-
-	next, err := a.load(a.dropIn)
-	if err == nil {
-		var warnings []string
-		warnings, err = daemon.Check(&next)
-		a.env.Warn(warnings)
-	}
-
-	if err != nil && !isRunning { // A running broker has accepted it, with its own flags and permissions.
-		return false, err
-	}
-
-	// An edit can differ from the running broker's settings, or from the files with edits that await a restart.
-	onDisk, _ := a.load() // The drop-in may correct an error.
-	changed := slices.Concat(result.Waiting, onDisk.Settings().ChangedKeys(next.Settings()))
-
-	reasons := weakenedAccess(&next.Config, changed)
-	if !isRunning {
-		reasons = append(reasons, "the broker does not answer at "+a.client.URL+", so it cannot check the file")
-	}
-
-	if result.Unrouted != "" {
-		reasons = append(reasons, result.Unrouted)
-	}
-
-	if slices.ContainsFunc(changed, isConnectionKey) {
-		if result.EdgeID != "" {
-			next.Edge.ID = result.EdgeID
-		}
-
-		problems, works := doctor.TestCloud(ctx, a.env.Stderr, &next)
-		a.env.Warn(problems)
-		if !works {
-			reasons = append(reasons, "the cloud test failed")
-		}
-	}
-
 	if ctx.Err() != nil {
-		return isRunning, exit.New(exit.Failure, "canceled", "wayside config apply", "run it again")
+		return false, exit.New(exit.Failure, "canceled", "wayside config apply", "run it again")
 	}
 
-	return isRunning, a.refuse(reasons)
+	isRunning = !hasExitCode(err, exit.Unreachable)
+	if !isRunning {
+		result.Refusals = []string{"the broker does not answer at " + a.client.URL + ", so it cannot check the file"}
+		result.Warnings, err = a.checkWithoutBroker()
+	}
+
+	a.env.Warn(result.Warnings)
+	if err != nil {
+		return isRunning, err
+	}
+
+	if result.TestedCloud != "" {
+		fmt.Fprintf(a.env.Stderr, "The cloud accepted a test connection to %s.\n", result.TestedCloud)
+	}
+
+	return isRunning, a.refuse(result.Refusals)
 }
 
-// load returns the configuration on disk with the given drop-ins. Despite an error, its valid settings are set.
-func (a *applier) load(replacements ...config.DropIn) (config.Loaded, error) {
-	in, readErr := config.ReadInput(a.mainFile, replacements...)
+// checkWithoutBroker checks the configuration with the drop-in as wayside config check would.
+func (a *applier) checkWithoutBroker() (warnings []string, _ error) {
+	in, err := config.ReadInput(a.mainFile, a.dropIn)
+	if err != nil {
+		return nil, err
+	}
+
 	cfg, err := in.Load(config.AssumeSecrets(a.env.LookupEnv))
+	if err != nil {
+		return nil, err
+	}
+
 	cfg.UseUserDataDir(a.env.LookupEnv)
-	if readErr != nil {
-		return cfg, readErr
-	}
 
-	return cfg, err
-}
-
-// weakenedAccess describes the changed keys that remove a restriction on clients.
-func weakenedAccess(next *config.Config, changed []string) (reasons []string) {
-	if slices.Contains(changed, "auth.enabled") && !next.Auth.Enabled {
-		reasons = append(reasons, "auth.enabled goes off, so clients would need no credentials")
-	}
-
-	if slices.Contains(changed, "mqtt.acl_file") && next.Settings().Text("mqtt.acl_file") == "" {
-		reasons = append(reasons, "mqtt.acl_file is unset, so its rules would no longer restrict MQTT clients")
-	}
-
-	return reasons
-}
-
-// isConnectionKey reports whether a key says how the uplink connects to the cloud.
-func isConnectionKey(key string) bool {
-	hasPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
-	return key == "uplink.url" || slices.ContainsFunc([]string{"uplink.tls.", "uplink.auth.", "uplink.proxy."}, hasPrefix)
+	return daemon.Check(&cfg)
 }
 
 // refuse returns an error that lists reasons, unless there is none. With --force, it prints them as warnings.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -147,12 +148,17 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) []stri
 		return nil
 	}
 
-	fmt.Fprintln(env.Stdout)
-	warnings, works := doctor.TestCloud(ctx, env.Stdout, cfg)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	fmt.Fprintf(env.Stdout, "\nTesting %s\n", cfg.Uplink.URL)
+	warnings, works := doctor.TestCloud(ctx, cfg)
 	if !works {
-		warnings = append(warnings,
+		return append(warnings,
 			"the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
 	}
+
+	fmt.Fprintln(env.Stdout, "The cloud accepted the connection.")
 
 	return warnings
 }

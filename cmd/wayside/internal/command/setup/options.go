@@ -107,7 +107,7 @@ func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristi
 	}
 
 	if o.name == "" {
-		o.name = cfg.Edge.ID
+		o.name = alone.Edge.ID
 	}
 
 	return cfg.Config, pristine
