@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"wayside/edge"
@@ -47,6 +48,25 @@ func (u *Uplink) WritesTo(name edge.TopicName) bool {
 	return u != nil && slices.ContainsFunc(u.downlinks.workers(), func(w *runningDownlink) bool {
 		return w.rule.Target == name
 	})
+}
+
+// Subscribed returns the value of api.Record.Subscribed. It is empty with a schedule. It omits a downlink that the
+// cloud refuses or that waits for a local cause, because health reports those while the link works.
+func (u *Uplink) Subscribed() (topics []string) {
+	if u.dataCap.HasSchedule() {
+		return nil
+	}
+
+	for _, w := range u.downlinks.workers() {
+		isShared := !strings.Contains(w.rule.From, "{edge}")
+		hasDefaultName := w.rule.Subscription == api.DownlinkSubscription(u.opts.EdgeID)
+		state := w.Status().State
+		if isShared && hasDefaultName && state != api.Refused && state != api.Waiting {
+			topics = append(topics, api.SubscribedName(w.rule.Source))
+		}
+	}
+
+	return topics
 }
 
 // incidents returns the sums of the counters for health since the start, including those of removed downlinks.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"wayside/edge"
 )
 
 // Limits of status records.
@@ -14,6 +16,7 @@ const (
 	MaxRecordSize     = 1280 // bytes of JSON
 	MaxSilentNames    = 3
 	MaxSilentName     = 64 // characters
+	MaxSubscribed     = 3
 	MaxRecordInterval = 24 * time.Hour
 )
 
@@ -66,10 +69,20 @@ type Record struct {
 	Forwarded    int64    `json:"forwarded"`              // messages that the cloud has confirmed to this process
 	SilentNames  []string `json:"silentNames,omitempty"`  // the first of SilentSensors
 	InfoProblems int64    `json:"infoProblems,omitempty"` // how many of the last codes, omitted or not, are only info
+
+	// Subscribed has the shared cloud topics on which the gateway keeps a consumer at all times, under the name of
+	// DownlinkSubscription. It is offline if that consumer is missing. Each element is a SubscribedName.
+	Subscribed []string `json:"subscribed,omitempty"`
 }
 
-// Encode returns r as JSON. It omits names and then the last problems until that has at most MaxRecordSize bytes,
-// which is possible with every valid edge ID.
+// DownlinkSubscription returns the default name of a gateway's subscriptions in the cloud.
+func DownlinkSubscription(edgeID string) string { return "wayside." + edgeID }
+
+// SubscribedName returns a topic as TENANT/NAMESPACE/TOPIC.
+func SubscribedName(topic edge.TopicName) string { return topic.NamespaceName() + "/" + topic.Local }
+
+// Encode returns r as JSON. It omits names, subscribed topics and then the last problems until that has at most
+// MaxRecordSize bytes, which is possible with every valid edge ID.
 func (r Record) Encode() []byte {
 	r.Version = fmt.Sprintf("%.40s", strings.Map(singleByte, r.Version))
 	r.LimitNames()
@@ -78,6 +91,11 @@ func (r Record) Encode() []byte {
 		data, _ := json.Marshal(r) // It fails only for numbers that are not finite.
 		if len(data) > MaxRecordSize && len(r.SilentNames) > 0 {
 			r.SilentNames = r.SilentNames[:len(r.SilentNames)-1]
+			continue
+		}
+
+		if len(data) > MaxRecordSize && len(r.Subscribed) > 0 {
+			r.Subscribed = r.Subscribed[:len(r.Subscribed)-1]
 			continue
 		}
 
@@ -90,7 +108,8 @@ func (r Record) Encode() []byte {
 	}
 }
 
-// LimitNames replaces SilentNames with a copy that is within MaxSilentNames and MaxSilentName.
+// LimitNames replaces SilentNames with a copy that is within MaxSilentNames and MaxSilentName, and Subscribed with
+// one that is within MaxSubscribed.
 func (r *Record) LimitNames() {
 	var names []string
 	for _, name := range r.SilentNames[:min(len(r.SilentNames), MaxSilentNames)] {
@@ -98,6 +117,7 @@ func (r *Record) LimitNames() {
 	}
 
 	r.SilentNames = names
+	r.Subscribed = slices.Clone(r.Subscribed[:min(len(r.Subscribed), MaxSubscribed)])
 }
 
 // Degrades reports whether code is in Problems as a warning or worse. If an earlier version has sent a record that is
@@ -116,9 +136,9 @@ func singleByte(c rune) rune {
 	return c
 }
 
-// HealthKey returns a text that is equal for records with the same health.
+// HealthKey returns a text that is equal for records with the same health and the same Subscribed.
 func (r *Record) HealthKey() string {
-	return r.Health + " " + strings.Join(slices.Sorted(slices.Values(r.Problems)), " ")
+	return r.Health + " " + strings.Join(slices.Sorted(slices.Values(slices.Concat(r.Problems, r.Subscribed))), " ")
 }
 
 // RecordSchema returns the definition of Record for Pulsar's schema type JSON, which is written in Avro's

@@ -15,6 +15,7 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 		Version:          strings.Repeat("<", 500),
 		Config:           strings.Repeat("0", 12),
 		SilentNames:      slices.Repeat([]string{strings.Repeat("<", 1000)}, 5),
+		Subscribed:       slices.Repeat([]string{strings.Repeat("<", 1000)}, 5),
 		Stopped:          true,
 		Process:          "01234567",
 		Health:           "critical",
@@ -60,7 +61,8 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
 		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string
 		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long liveSensors:long losses:long
-		received:long forwarded:long silentNames:{type:array,items:string} infoProblems:long`)
+		received:long forwarded:long silentNames:{type:array,items:string} infoProblems:long
+		subscribed:{type:array,items:string}`)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

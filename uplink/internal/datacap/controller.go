@@ -89,6 +89,12 @@ func (c *Controller) Meter() *Meter { return c.usage.meter }
 // Blocked returns why the link must not be used now, or nil.
 func (c *Controller) Blocked() *Block { return c.block.Load() }
 
+// HasSchedule reports whether the limits have a schedule.
+func (c *Controller) HasSchedule() bool {
+	limits, _ := c.usage.state()
+	return limits.Schedule != ""
+}
+
 // SetLimits replaces the limits, unless the new ones are invalid.
 func (c *Controller) SetLimits(limits Limits) error {
 	parsed, err := limits.parse()

@@ -256,8 +256,6 @@ type Downlink struct {
 	Start Start
 }
 
-const defaultSubscription = "wayside.{edge}"
-
 // DownlinkRule is a validated Downlink.
 type DownlinkRule struct {
 	Downlink
@@ -377,7 +375,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 		return fmt.Errorf("to: %w", err)
 	}
 
-	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, defaultSubscription), "{edge}", edgeID)
+	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, api.DownlinkSubscription(edgeID)), "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf(
 			"subscription: at most %d characters, without white space, slashes or placeholders other than {edge}",

@@ -46,7 +46,9 @@ func (s *server) afterHealthCheck(problems edge.Problems) {
 
 	s.checkRoutes()
 
-	key := new(healthRecord(problems)).HealthKey()
+	record := healthRecord(problems)
+	record.Subscribed = s.uplink.Subscribed()
+	key := record.HealthKey()
 	s.uplink.Records().SetHealth(key)
 	last := s.localRecord.Load()
 	if last == nil || last.health != key || time.Since(last.builtAt) >= localRecordInterval {
@@ -135,6 +137,7 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r.OldestAge = int64(totals.OldestAge)
 	r.Received = s.broker.Stats().OriginalMsgIn
 	r.Forwarded = s.uplink.Forwarded()
+	r.Subscribed = s.uplink.Subscribed()
 	r.DataCap = st.DataCap.Monthly
 	r.DataCapSpent = st.DataCap.Spent
 	forecast, _ := s.history.Current()
