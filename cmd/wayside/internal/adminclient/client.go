@@ -26,6 +26,8 @@ const (
 	controlTimeout = 35 * time.Second
 	// maxResponseSize bounds a response in bytes. A status with a hundred topics takes a tenth of it.
 	maxResponseSize = 4 << 20
+	// maxRedirects bounds the redirects of one request.
+	maxRedirects = 10
 )
 
 // Client sends requests to the admin API of a broker. Its errors are of type *exit.Error.
@@ -86,8 +88,8 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 	return response.StatusCode, raw, nil
 }
 
-// send is like Do, but returns a response whose body the caller must close.
-func (c *Client) send(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+// newRequest returns a request with the credentials.
+func (c *Client) newRequest(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
 	request, err := http.NewRequestWithContext(ctx, method, c.target, body)
 	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
 		return nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
@@ -113,12 +115,35 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 		request.SetBasicAuth(c.credentials.User, c.credentials.Password)
 	}
 
+	return request, nil
+}
+
+// checkRedirect refuses to leave TLS. net/http would send the credentials in plain text if the host stays the same.
+func checkRedirect(next *http.Request, earlier []*http.Request) error {
+	if earlier[len(earlier)-1].URL.Scheme == "https" && next.URL.Scheme != "https" {
+		return fmt.Errorf("refused a redirect from TLS to plain HTTP at %s", next.URL.Host)
+	}
+
+	if len(earlier) >= maxRedirects {
+		return fmt.Errorf("stopped after %d redirects", maxRedirects)
+	}
+
+	return nil
+}
+
+// send is like Do, but returns a response whose body the caller must close.
+func (c *Client) send(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+	request, err := c.newRequest(ctx, method, path, body)
+	if err != nil {
+		return nil, err
+	}
+
 	transport, err := c.transport(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	response, err := (&http.Client{Transport: transport}).Do(request)
+	response, err := (&http.Client{Transport: transport, CheckRedirect: checkRedirect}).Do(request)
 	if err != nil {
 		advice := "check that it is running and that the address matches listen.admin"
 		if c.credentials.SocketDenied {
