@@ -112,6 +112,26 @@ func ListTopics(ctx context.Context, url string, a Auth, namespace string) ([]st
 	return pool.ListTopics(ctx, namespace)
 }
 
+// These types read a cloud topic that untrusted clients write to.
+type (
+	TopicReader        = remote.TopicReader
+	TopicReaderOptions = remote.TopicReaderOptions
+	TopicMessage       = remote.TopicMessage
+)
+
+// NewTopicReader returns a reader for a topic of the broker at url. It does not block. The reader works until ctx ends,
+// and the caller must close it.
+func NewTopicReader(ctx context.Context, url string, a Auth, reader TopicReaderOptions) *TopicReader {
+	o := DefaultOptions()
+	o.URL = url
+	o.Auth = a
+
+	config := o.poolConfig(nil)
+	config.BrokerMetadata = true
+
+	return remote.NewPool(config, newTaskGroup()).NewTopicReader(ctx, reader)
+}
+
 // MQTTName is the result of LookupMQTT.
 type MQTTName = remote.MQTTName
 

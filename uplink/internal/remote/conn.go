@@ -86,6 +86,10 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 		AuthData:        o.authData,
 		FeatureFlags:    &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
 	}
+	if p.cfg.BrokerMetadata {
+		connect.FeatureFlags.SupportsBrokerEntryMetadata = proto.Bool(true)
+	}
+
 	if o.proxyTo != "" {
 		connect.ProxyToBrokerUrl = &o.proxyTo
 	}

@@ -36,6 +36,10 @@ type Config struct {
 	OverloadBackoffMax                        time.Duration
 	StableAfter                               time.Duration
 
+	// BrokerMetadata asks the cloud to put its own metadata before each entry on a Conn (PIP-70). Only a TopicReader
+	// expects that.
+	BrokerMetadata bool
+
 	// DataCap counts the connections, and prevents new ones while it blocks the link. It may be nil.
 	DataCap *datacap.Controller
 }
