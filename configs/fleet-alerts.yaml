@@ -18,10 +18,15 @@ groups:
           summary: "wayside fleet at {{ $labels.instance }} cannot read the status topic"
           description: The states of the gateways are out of date. The log of wayside fleet gives the cause.
       - alert: WaysideFleetNoRecords
-        # Even the newest record is late, although the topic can be read.
+        # Even the newest record is late, although the topic can be read. Or all gateways that can show as offline do,
+        # and they are most of the fleet.
         expr: >
           min without (gateway) (wayside_fleet_gateway_record_age_seconds / wayside_fleet_gateway_interval_seconds) > 1.5
           and wayside_fleet_gateways >= 3 and wayside_fleet_cloud_up == 1
+          or (
+            min without (gateway) (wayside_fleet_gateway_offline) == 1
+            and sum without (gateway) (wayside_fleet_gateway_offline) >= 3 > wayside_fleet_gateways / 2
+          )
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -34,9 +39,20 @@ groups:
         annotations:
           summary: The status topic has no gateways, or more than 100,000
           description: Check the name of the topic, its retention, and which roles write to it.
+      - alert: WaysideGatewayOffline
+        # It needs wayside fleet --cloud-admin, which takes up to three minutes to notice.
+        expr: >
+          wayside_fleet_gateway_offline == 1
+          unless on (job, instance) ALERTS{alertname="WaysideFleetNoRecords"}
+        for: 4m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gateway }} is offline"
+          description: Check its power, its link and its token. If it is out of service, run prepare-cloud retire.
       - alert: WaysideGatewaySilent
         expr: >
           wayside_fleet_gateway_overdue == 1
+          unless wayside_fleet_gateway_offline == 1
           unless on (job, instance) ALERTS{alertname="WaysideFleetNoRecords", alertstate="firing"}
         for: 5m
         labels: {severity: warning}

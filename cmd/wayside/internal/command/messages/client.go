@@ -57,13 +57,12 @@ func (f *clientFlags) add(env *command.Env, c *cobra.Command) {
 	}
 }
 
-// connect returns a Pulsar client. It dials the broker first in order to fail fast, because the
+// findHost returns the URL of a host that accepts the credentials. It dials first in order to fail fast, because the
 // client library would retry for a long time.
-func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Client, error) {
-	credentials := env.Credentials
+func (f *clientFlags) findHost(ctx context.Context, credentials adminclient.Credentials) (string, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
-		return nil, command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
+		return "", command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
 	}
 
 	if err := host.DialAny(ctx, hosts...); err != nil {
@@ -72,11 +71,17 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 			advice = "check that --url names the cloud, and that the cloud is running"
 		}
 
-		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url,
+		return "", exit.New(exit.Unreachable, "broker not reachable", f.url,
 			fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
 
-	hostURL, err := f.handshake(ctx, credentials)
+	return f.handshake(ctx, credentials)
+}
+
+// connect returns a Pulsar client for the result of findHost.
+func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Client, error) {
+	credentials := env.Credentials
+	hostURL, err := f.findHost(ctx, credentials)
 	if err != nil {
 		return nil, err
 	}

@@ -25,6 +25,9 @@ type fleetFlags struct {
 	asJSON *bool
 	watch  bool
 	listen string
+
+	cloudAdmin   string
+	commandTopic string
 }
 
 // FleetCommand returns wayside fleet.
@@ -39,6 +42,9 @@ func FleetCommand(env *command.Env) *cobra.Command {
 			"A gateway counts as silent after three missed records. Unless the cloud adds timestamps, the age of a " +
 			"stored record depends on the gateway's clock. With --watch or --listen, new records are timed by their " +
 			"arrival, and an outage of the cloud does not count as silence.\n\n" +
+			"With --cloud-admin, a gateway is offline within three minutes of losing its link, its power or its " +
+			"token. fleet looks for the gateway's consumer in the statistics of the shared command topic. This does " +
+			"not cover a gateway with uplink.schedule, or without a downlink from that topic.\n\n" +
 			"With --listen, fleet serves /metrics without authentication, and keeps running while the cloud is " +
 			"unreachable.",
 		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/status/wayside.status",
@@ -48,6 +54,9 @@ func FleetCommand(env *command.Env) *cobra.Command {
 	f.asJSON = command.JSONFlag(c)
 	c.Flags().BoolVar(&f.watch, "watch", false, "keep reading, and print the table again when it changes")
 	c.Flags().StringVar(&f.listen, "listen", "", "keep reading, and serve Prometheus metrics at `ADDRESS`")
+	c.Flags().StringVar(&f.cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to find offline gateways")
+	c.Flags().StringVar(&f.commandTopic, "command-topic", "",
+		"the shared command `TOPIC`, for --cloud-admin (default: TENANT/commands/all)")
 
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if f.listen != "" && (f.watch || *f.asJSON) {
@@ -59,14 +68,19 @@ func FleetCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 
+		checks, err := f.newConsumerChecks(env, topic)
+		if err != nil {
+			return err
+		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
 
 		if f.listen != "" {
-			return f.serveMetrics(ctx, env, topic)
+			return f.serveMetrics(ctx, env, topic, checks)
 		}
 
-		return f.run(ctx, env, topic)
+		return f.run(ctx, env, topic, checks)
 	}
 
 	return c
@@ -75,7 +89,7 @@ func FleetCommand(env *command.Env) *cobra.Command {
 const noRecordsAdvice = "a gateway sends its first record about ten seconds after its start; if none arrives, " +
 	"check its uplink.status.to and wayside status, and that the topic's namespace has a retention policy"
 
-func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName) error {
+func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName, checks *consumerChecks) error {
 	r, err := f.openReader(ctx, env, topic)
 	switch {
 	case err == nil:
@@ -87,13 +101,21 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 		return exit.New(exit.Failure, "interrupted", topic.String(), "not all records were read")
 	}
 
-	if f.watch {
-		return f.printChanges(ctx, env, topic, r)
+	if checks != nil {
+		checks.check(ctx)
 	}
 
-	defer r.close()
+	if f.watch {
+		return f.printChanges(ctx, env, f.newFollower(env, topic, checks), r)
+	}
 
-	report := r.fleet.report(time.Now())
+	defer r.Close()
+
+	report := r.fleet.reportOnce(ctx, checks)
+	if ctx.Err() != nil {
+		return exit.New(exit.Failure, "interrupted", topic.String(), "not all gateways were checked")
+	}
+
 	switch err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout) }); {
 	case err != nil:
 		return err
@@ -110,6 +132,20 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	return nil
 }
 
+// reportOnce returns the report for a single table. checks is nil, or has checked once. If a gateway that is not yet
+// overdue has no consumer, it checks again after recheckDelay, because the gateway may be reconnecting.
+func (f *fleet) reportOnce(ctx context.Context, checks *consumerChecks) *fleetReport {
+	report := f.report(time.Now(), checks.snapshot())
+
+	mayReconnect := func(d deviceReport) bool { return d.offline && !d.overdue }
+	if slices.ContainsFunc(report.Devices, mayReconnect) && async.Sleep(ctx, recheckDelay) {
+		checks.check(ctx)
+		report = f.report(time.Now(), checks.snapshot())
+	}
+
+	return report
+}
+
 // cloudAdvice is like withAdvice for a topic in the cloud, which Wayside's commands cannot administer.
 func cloudAdvice(err error, topic edge.TopicName) string {
 	if !strings.Contains(err.Error(), "AuthorizationError") {
@@ -123,8 +159,9 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 // printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
 // output gets a new table when the state or the reason of a gateway has changed.
 // It closes r.
-func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, topic edge.TopicName, r *fleetReader) error {
-	follower := f.newFollower(env, topic)
+func (f *fleetFlags) printChanges(
+	ctx context.Context, env *command.Env, follower *fleetFollower, r *fleetReader,
+) error {
 	follower.adopt(r.fleet)
 
 	var following sync.WaitGroup

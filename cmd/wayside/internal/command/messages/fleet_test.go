@@ -4,25 +4,36 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
+	"wayside/uplink"
+	"wayside/wire/wiretest"
 )
 
-// silentCloud is a client whose requests call wait.
-type silentCloud struct {
-	pulsar.Client
-	wait func()
-}
-
-func (c silentCloud) TopicPartitions(string) ([]string, error) {
-	c.wait()
-	return nil, nil
-}
-
 func TestFleetIsInterruptedWhileTheCloudDoesNotAnswer(t *testing.T) {
+	cloud, err := wiretest.Listen(time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cloud.Close()
+
 	ctx, interrupt := context.WithCancel(t.Context())
-	r := fleetReader{client: silentCloud{wait: func() { interrupt(); <-t.Context().Done() }}}
-	if err := r.catchUp(ctx); !errors.Is(err, context.Canceled) {
+	go func() {
+		if peer, err := cloud.Accept(); err == nil {
+			defer peer.Close()
+
+			_, _ = peer.Accept()
+			_, _ = peer.Next()
+			interrupt()
+			_ = peer.ExpectClose()
+		}
+	}()
+
+	options := uplink.TopicReaderOptions{Topic: "persistent://acme/status/wayside.status", Timeout: time.Hour}
+	r := uplink.NewTopicReader(ctx, "pulsar://"+cloud.Addr(), uplink.Auth{}, options)
+	defer r.Close()
+
+	if err := r.CatchUp(); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want a cancellation", err)
 	}
 }

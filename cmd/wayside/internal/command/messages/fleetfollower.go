@@ -31,6 +31,8 @@ type fleetFollower struct {
 	note        func(format string, args ...any)
 	trustClocks bool // a record's own time is enough to call a gateway silent at the start
 
+	checks *consumerChecks // nil without --cloud-admin
+
 	mu      sync.Mutex
 	fleet   *fleet        // nil until the topic has been read
 	err     error         // why the fleet is out of date, or nil
@@ -38,11 +40,12 @@ type fleetFollower struct {
 	notedAt time.Time     // when the current outage was last logged, or zero
 }
 
-func (f *fleetFlags) newFollower(env *command.Env, topic edge.TopicName) *fleetFollower {
+func (f *fleetFlags) newFollower(env *command.Env, topic edge.TopicName, checks *consumerChecks) *fleetFollower {
 	return &fleetFollower{
 		open:        func(ctx context.Context) (*fleetReader, error) { return f.openReader(ctx, env, topic) },
 		note:        env.Note,
 		trustClocks: f.watch,
+		checks:      checks,
 		err:         errNotReadYet,
 	}
 }
@@ -51,6 +54,13 @@ func (f *fleetFlags) newFollower(env *command.Env, topic edge.TopicName) *fleetF
 //
 // After a failure, it reads the whole topic again, because compaction may have removed a retired gateway meanwhile.
 func (w *fleetFollower) run(ctx context.Context, first *fleetReader) {
+	var checking sync.WaitGroup
+	defer checking.Wait()
+
+	if w.checks != nil {
+		checking.Go(func() { w.checks.run(ctx) })
+	}
+
 	if first != nil {
 		w.follow(ctx, first)
 	}
@@ -67,7 +77,7 @@ func (w *fleetFollower) run(ctx context.Context, first *fleetReader) {
 
 // follow checks r until it fails or ctx ends, and then closes it.
 func (w *fleetFollower) follow(ctx context.Context, r *fleetReader) {
-	defer r.close()
+	defer r.Close()
 
 	ticker := time.NewTicker(cloudCheckInterval)
 	defer ticker.Stop()
@@ -79,7 +89,7 @@ func (w *fleetFollower) follow(ctx context.Context, r *fleetReader) {
 			return
 		}
 
-		if err := r.catchUp(ctx); err != nil {
+		if err := r.CatchUp(); err != nil {
 			if ctx.Err() == nil {
 				w.fail(err, time.Now())
 			}
@@ -150,7 +160,7 @@ func (w *fleetFollower) report(now time.Time) (*fleetReport, error) {
 		return &fleetReport{}, w.err
 	}
 
-	return w.fleet.report(now), w.err
+	return w.fleet.report(now, w.checks.snapshot()), w.err
 }
 
 // startFollowing counts the age of the stored records as silence. Without trustClocks, each gateway keeps the time

@@ -86,7 +86,7 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 	add(`"}`, "")
 
 	var text strings.Builder
-	f.report(now).writeMetrics(&text, true)
+	f.report(now, consumers{}).writeMetrics(&text, true)
 
 	parser := expfmt.NewTextParser(model.LegacyValidation)
 	families, err := parser.TextToMetricFamilies(strings.NewReader(text.String()))

@@ -25,7 +25,9 @@ const (
 )
 
 // serveMetrics runs fleet --listen until ctx ends.
-func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic edge.TopicName) error {
+func (f *fleetFlags) serveMetrics(
+	ctx context.Context, env *command.Env, topic edge.TopicName, checks *consumerChecks,
+) error {
 	if _, err := uplink.Hosts(f.url); err != nil {
 		return command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
 	}
@@ -41,7 +43,7 @@ func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic e
 
 	env.Note("serving metrics at http://%s/metrics", listener.Addr())
 
-	follower := f.newFollower(env, topic)
+	follower := f.newFollower(env, topic, checks)
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metricsHandler(follower))
 	server := &http.Server{
@@ -96,7 +98,9 @@ var gatewayGauges = []struct {
 	help  string
 	value func(deviceReport) *int64
 }{
-	{"overdue", "1 if the gateway is silent, or has been stopped for three intervals.",
+	{"offline", "1 if the gateway has no consumer on the command topic. Absent if that does not apply or is unknown.",
+		func(d deviceReport) *int64 { return valueIf(d.checked, oneIf(d.offline)) }},
+	{"overdue", "1 if the gateway has missed three records, or has been stopped for as long.",
 		func(d deviceReport) *int64 { return new(oneIf(d.overdue)) }},
 	{"severity", "Health in the last record: 0 ok, 1 warning, 2 error, 3 critical.",
 		func(d deviceReport) *int64 { return new(severityLevel(d.Record.Health)) }},
@@ -157,6 +161,8 @@ func (r *fleetReport) writeMetrics(w io.Writer, cloudUp bool) {
 	}
 
 	fmt.Fprintln(w, declare("cloud_up", "1 while the status topic can be read."), oneIf(cloudUp))
+	fmt.Fprintln(w, declare("admin_up", "1 while --cloud-admin is set and works."), oneIf(r.OfflineChecked))
+	fmt.Fprintln(w, declare("unreadable_messages", "Encrypted, damaged or oversized messages."), r.Unreadable)
 	fmt.Fprintln(w, declare("gateways", "Gateways with a status record."), len(r.Devices))
 	fmt.Fprintln(w, declare("ignored_messages", "Messages in the topic that are not status records."), r.Ignored)
 	fmt.Fprintln(w, declare("excess_records", "Records that were ignored because there are too many gateways."),

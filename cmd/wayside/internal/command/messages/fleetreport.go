@@ -18,6 +18,7 @@ import (
 
 // The states of a gateway, apart from the Health of its record.
 const (
+	stateOffline  = "offline" // the gateway has no consumer on the shared command topic
 	stateSilent   = "silent"
 	stateConflict = "conflict" // two gateways use one ID
 	stateStopped  = "stopped"
@@ -26,7 +27,8 @@ const (
 
 // deviceStates lists the states from worst to best.
 var deviceStates = []string{
-	stateSilent, stateConflict, string(edge.SeverityCritical), string(edge.SeverityError), string(edge.SeverityWarning),
+	stateOffline, stateSilent, stateConflict,
+	string(edge.SeverityCritical), string(edge.SeverityError), string(edge.SeverityWarning),
 	stateUnknown, stateStopped, api.HealthOK,
 }
 
@@ -60,6 +62,8 @@ type fleet struct {
 	devices map[string]*device
 	ignored int // messages that are not status records
 	excess  int // records of gateways beyond maxGateways
+
+	unreadable int // entries that cannot be decoded
 
 	followed bool          // a fleetFollower advances listened
 	listened time.Duration // the time in which gateways could report and the topic was read
@@ -133,6 +137,16 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	}
 }
 
+// addUnreadable counts an entry that cannot be decoded, and returns the new count.
+func (f *fleet) addUnreadable() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	f.unreadable++
+
+	return f.unreadable
+}
+
 // decode sets the record, with its texts cut to the limits. It reports whether payload could be decoded.
 func (d *device) decode(payload []byte) bool {
 	r := &d.record
@@ -196,6 +210,9 @@ type fleetReport struct {
 	Ignored   int            `json:"ignoredMessages"`         // messages that are not status records
 	Excess    int            `json:"excessRecords,omitempty"` // records of gateways beyond maxGateways
 
+	Unreadable     int  `json:"unreadableMessages,omitempty"` // a batch counts once
+	OfflineChecked bool `json:"offlineChecked,omitempty"`     // --cloud-admin is set and works
+
 	differences []string // a line for each field in which gateways differ
 }
 
@@ -207,19 +224,27 @@ type deviceReport struct {
 	Age     *int64      `json:"ageSeconds,omitempty"` // nil if unknown
 	Record  *api.Record `json:"record"`
 
-	overdue    bool // silent, or stopped for as long
+	checked    bool // see consumers.covers
+	offline    bool // also if the state is conflict
+	overdue    bool // three records are missing, also after a clean stop
 	stuck      bool // see device.isStuck
 	hasClients bool
 }
 
-func (f *fleet) report(now time.Time) *fleetReport {
+func (f *fleet) report(now time.Time, c consumers) *fleetReport {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	report := &fleetReport{Devices: make([]deviceReport, 0, len(f.devices)), Ignored: f.ignored, Excess: f.excess}
+	report := &fleetReport{
+		Devices:        make([]deviceReport, 0, len(f.devices)),
+		Ignored:        f.ignored,
+		Excess:         f.excess,
+		Unreadable:     f.unreadable,
+		OfflineChecked: len(c.checks) > 0,
+	}
 	for _, d := range f.devices {
 		couldReport := !f.followed || f.listened-d.heard >= silentIntervals*d.interval()
-		row := d.assess(now, f.started, couldReport)
+		row := d.assess(now, f.started, couldReport, c)
 		if !row.Healthy {
 			report.Unhealthy++
 		}
@@ -289,7 +314,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 
 // assess derives the state of the gateway. A record of unknown age was sent before started.
 // couldReport is false if an old record can be due to an outage of the cloud, or to the gateway's clock.
-func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
+func (d *device) assess(now, started time.Time, couldReport bool, c consumers) deviceReport {
 	r := &d.record
 	row := deviceReport{State: r.Health, Record: r}
 	age := now.Sub(started)
@@ -305,6 +330,11 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	row.stuck = d.isStuck()
 	row.hasClients = d.hasClients
 
+	// A gateway that has just started may have subscribed after the last check.
+	isStarting := row.Age != nil && r.Uptime+*row.Age < int64(reconnectTime.Seconds())
+	row.checked = c.covers(r)
+	row.offline = row.checked && !isStarting && c.lacks(r.Edge)
+
 	why := d.reasons(age)
 	switch {
 	case r.Stopped: // A restart or an update takes less than three intervals.
@@ -313,6 +343,9 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 		if overdue {
 			why = slices.Insert(why, 0, "has not started again")
 		}
+	case row.offline:
+		row.State = stateOffline
+		why = slices.Insert(why, 0, "not connected to the cloud")
 	case overdue:
 		row.State = stateSilent
 		why = slices.Insert(why, 0, "reports every "+shortDuration(interval))
@@ -520,6 +553,10 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	summary := r.summary()
 	if r.Ignored > 0 {
 		summary += "; ignored " + units.Count(r.Ignored, "other message")
+	}
+
+	if r.Unreadable > 0 {
+		summary += "; skipped " + units.Count(r.Unreadable, "unreadable message")
 	}
 
 	if r.Excess > 0 {

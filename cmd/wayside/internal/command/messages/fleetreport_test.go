@@ -65,7 +65,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	f.add("p", "", []byte("21.5"), stored)
 
 	var out strings.Builder
-	f.report(now).print(&out)
+	f.report(now, consumers{}).print(&out)
 	want := `GATEWAY     STATE     SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
 killed      silent    46m   0        -        0        reports every 15m
 full        critical  60s   0        -        9000     cloud refuses it +2
@@ -86,7 +86,7 @@ configuration differs from 0123456789ab (9 gateways): token (ffffffffffff)
 		t.Errorf("got\n%swant\n%s", &out, want)
 	}
 
-	later := f.report(now.Add(time.Hour)).Devices
+	later := f.report(now.Add(time.Hour), consumers{}).Devices
 	i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" })
 	if later[i].State != stateSilent {
 		t.Errorf("a device with a wrong clock is %s after an hour of watching", later[i].State)
@@ -105,7 +105,7 @@ func TestOldBacklogIsAFaultOnlyIfItsRouteIsHeld(t *testing.T) {
 			r.Problems = []string{c.code}
 			r.OldestAge = c.age
 		})
-		if d := f.report(now).Devices[0]; d.State != c.want || d.Healthy != (c.want == "ok") {
+		if d := f.report(now, consumers{}).Devices[0]; d.State != c.want || d.Healthy != (c.want == "ok") {
 			t.Errorf("%+v: got %+v", c, d)
 		}
 	}
@@ -120,7 +120,7 @@ func TestFleetKeepsTheLatestRecordOfADevice(t *testing.T) {
 		want      int64
 	}{{"a", time.Second, 1}, {"b", time.Hour, 1}, {"a", time.Minute, 60}, {"b", 2 * time.Second, 2}} {
 		addRecord(f, step.partition, "pump", now.Add(-step.age), time.Time{}, nil)
-		if devices := f.report(now).Devices; len(devices) != 1 || *devices[0].Age != step.want {
+		if devices := f.report(now, consumers{}).Devices; len(devices) != 1 || *devices[0].Age != step.want {
 			t.Errorf("after %+v: got %+v", step, devices)
 		}
 	}
@@ -140,13 +140,13 @@ func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
 			add(process, now)
 		}
 
-		d := f.report(now).Devices[0]
+		d := f.report(now, consumers{}).Devices[0]
 		if d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two gateways") {
 			t.Errorf("%s: got %+v, want %s", processes, d, want)
 		}
 
 		add("z", now.Add(conflictNotice))
-		if d := f.report(now.Add(conflictNotice)).Devices[0]; !d.Healthy {
+		if d := f.report(now.Add(conflictNotice), consumers{}).Devices[0]; !d.Healthy {
 			t.Errorf("%s: a day later, got %+v", processes, d)
 		}
 	}
@@ -161,7 +161,7 @@ func TestFleetDoesNotBlameASecondGatewayForAProducerConflict(t *testing.T) {
 		r.Problems = []string{"uplink_edge_id_conflict"}
 	})
 
-	if d := f.report(now).Devices[0]; d.State != "warning" || d.Why != "another sender used its name" {
+	if d := f.report(now, consumers{}).Devices[0]; d.State != "warning" || d.Why != "another sender used its name" {
 		t.Errorf("got %+v", d)
 	}
 }

@@ -1,0 +1,116 @@
+package messages
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+)
+
+// subscribed changes a record into that of a gateway that has run for an hour with the shared downlink.
+func subscribed(r *api.Record) {
+	r.Uptime = 3600
+	r.Subscribed = []string{"acme/commands/all"}
+}
+
+func newTestChecks(t *testing.T, fetch func() (map[string]bool, error)) *consumerChecks {
+	topic, err := edge.ParseTopicName("acme/commands/all")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return &consumerChecks{
+		topic: topic,
+		fetch: func(context.Context) (map[string]bool, error) { return fetch() },
+		note:  t.Logf,
+	}
+}
+
+func offlineGateways(r *fleetReport) (ids []string) {
+	for _, d := range r.Devices {
+		if d.State == stateOffline {
+			ids = append(ids, d.Record.Edge)
+		}
+	}
+
+	return ids
+}
+
+func TestFleetTableShowsOnlyAGatewayThatShouldHaveAConsumerAsOffline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		f := newFleet(start)
+		add := func(id string, age time.Duration, change func(*api.Record)) {
+			addRecord(f, "p", id, start.Add(-age), time.Time{}, func(r *api.Record) { subscribed(r); change(r) })
+		}
+
+		add("connected", 0, subscribed)
+		add("reconnecting", 0, subscribed)
+		add("cut", 0, subscribed)
+		add("cut-yesterday", 24*time.Hour, subscribed)
+		add("cut-without-clock", 0, func(r *api.Record) { r.ClockTrusted = false })
+		add("starting", 0, func(r *api.Record) { r.Uptime = 10 })
+		add("stopped", 0, func(r *api.Record) { r.Stopped = true })
+		add("scheduled", 0, func(r *api.Record) { r.Subscribed = nil })
+		add("other-downlink", 0, func(r *api.Record) { r.Subscribed = []string{"acme/commands/north"} })
+
+		checks := newTestChecks(t, func() (map[string]bool, error) {
+			return map[string]bool{"wayside.connected": true, "wayside.reconnecting": time.Now().After(start)}, nil
+		})
+		checks.check(t.Context())
+		report := f.reportOnce(t.Context(), checks)
+
+		want := []string{"cut", "cut-without-clock", "cut-yesterday"}
+		if got := offlineGateways(report); !slices.Equal(got, want) || report.Unhealthy != len(want) {
+			t.Errorf("%q are offline and %d unhealthy, want %q", got, report.Unhealthy, want)
+		}
+	})
+}
+
+func TestFleetOutlastsShortReconnectsAndFailedChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(time.Now())
+		addRecord(f, "p", "a", time.Now(), time.Time{}, subscribed)
+
+		var connected bool
+		var err error
+		checks := newTestChecks(t, func() (map[string]bool, error) {
+			return map[string]bool{"wayside.a": connected}, err
+		})
+		wantAfter := func(d time.Duration, when, state string) {
+			t.Helper()
+
+			for range d / consumerCheckInterval {
+				checks.check(t.Context())
+			}
+
+			if got := f.report(time.Now(), checks.snapshot()).Devices[0].State; got != state {
+				t.Errorf("%s: got %s, want %s", when, got, state)
+			}
+		}
+
+		wantAfter(0, "before the first check", api.HealthOK)
+
+		connected = true
+		wantAfter(time.Hour, "with a consumer", api.HealthOK)
+
+		connected = false
+		wantAfter(time.Minute, "in a reconnect", api.HealthOK)
+		wantAfter(consumerCheckInterval, "after more than a minute", stateOffline)
+
+		err = errors.New("no answer")
+		wantAfter(time.Minute, "in a short outage of the admin API", stateOffline)
+		wantAfter(consumerCheckInterval, "in a long one", api.HealthOK)
+
+		err = nil
+		wantAfter(consumerCheckInterval, "after it", stateOffline)
+
+		connected = true
+		wantAfter(consumerCheckInterval, "after the gateway's return", api.HealthOK)
+	})
+}
