@@ -24,6 +24,8 @@ type cluster struct {
 	proxy   string // host:port
 	brokers map[string]harness.Endpoint
 	client  pulsar.Client // a superuser, through the proxy
+
+	proxyAdminURL string
 }
 
 func findCluster(t *testing.T) *cluster {
@@ -35,6 +37,7 @@ func findCluster(t *testing.T) *cluster {
 		"broker1": {URL: "pulsar://" + address(11), AdminURL: "http://" + address(21)},
 		"broker2": {URL: "pulsar://" + address(12), AdminURL: "http://" + address(22)},
 	}}
+	c.proxyAdminURL = "http://" + address(20)
 	c.run("start") // an earlier test may have killed a part
 	t.Log("Pulsar", c.admin(http.MethodGet, "brokers/version", ""))
 

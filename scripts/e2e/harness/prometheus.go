@@ -31,18 +31,27 @@ type Prometheus struct {
 // StartPrometheus checks a rule file in configs/, and starts a Prometheus that scrapes the targets until the test
 // ends. Its alerts fire without their "for" delay.
 func StartPrometheus(t testing.TB, ruleFile, job string, targets ...string) *Prometheus {
+	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(ReadConfig(t, ruleFile), "")
+	return startPrometheus(t, "{scrape_interval: 2s, evaluation_interval: 1s}", ruleFile, rules, job, targets)
+}
+
+// StartPrometheusWithDelays is like StartPrometheus, with the unchanged rules and Prometheus's default intervals of
+// one minute.
+func StartPrometheusWithDelays(t testing.TB, ruleFile, job string, targets ...string) *Prometheus {
+	return startPrometheus(t, "{}", ruleFile, ReadConfig(t, ruleFile), job, targets)
+}
+
+func startPrometheus(t testing.TB, global, ruleFile, rules, job string, targets []string) *Prometheus {
 	out, err := exec.Command("promtool", "check", "rules", "../../../configs/"+ruleFile).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 
-	config := "global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [alerts]\n" +
+	config := "global: " + global + "\nrule_files: [alerts]\n" +
 		"scrape_configs:\n- job_name: " + job + "\n  static_configs:\n"
 	for _, target := range targets {
 		config += fmt.Sprintf("  - targets: [%q]\n", target)
 	}
-
-	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(ReadConfig(t, ruleFile), "")
 
 	dir := t.TempDir()
 	Must(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))

@@ -101,10 +101,10 @@ func TestCloudKeyPrefixIsAddedOnceToARetriedDeadLetter(t *testing.T) {
 
 // sendWithHeader publishes the payload "v" without the Go client, which has neither binary keys nor KeyValue schemas.
 func sendWithHeader(
-	t *testing.T, b *harness.Broker, topic string, header *pulsarpb.MessageMetadata, schema *pulsarpb.Schema,
+	t *testing.T, addr, topic string, header *pulsarpb.MessageMetadata, schema *pulsarpb.Schema,
 ) {
 	t.Helper()
-	p, err := wiretest.Dial(b.Addr(), harness.Timeout)
+	p, err := wiretest.Dial(addr, harness.Timeout)
 	harness.Must(t, err)
 	defer p.Close()
 
@@ -140,13 +140,13 @@ func TestCloudKeyPrefixChangesOnlyTextKeys(t *testing.T) {
 		{PartitionKey: new("text")},
 		{PartitionKey: new("unbatched"), DeliverAtTime: new(time.Now().UnixMilli())},
 	} {
-		sendWithHeader(t, b, "meter", header, nil)
+		sendWithHeader(t, b.Addr(), "meter", header, nil)
 	}
 
 	wantKeyedTexts(t, s.cloud.URL, s.namespace+"/meter", "=v", "AAEC=v", "site/text=v", "site/unbatched=v")
 
 	keyValue := &pulsarpb.Schema{Name: new("pair"), Type: pulsarpb.Schema_KeyValue.Enum(), SchemaData: make([]byte, 8)}
-	sendWithHeader(t, b, "tele", &pulsarpb.MessageMetadata{PartitionKey: new("text")}, keyValue)
+	sendWithHeader(t, b.Addr(), "tele", &pulsarpb.MessageMetadata{PartitionKey: new("text")}, keyValue)
 	wantKeyedTexts(t, s.cloud.URL, s.namespace+"/tele", "text=v")
 }
 

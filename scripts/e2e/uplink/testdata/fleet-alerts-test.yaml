@@ -25,3 +25,22 @@ tests:
         eval_time: 27h
         exp_samples:
           - {labels: '{alertname="WaysideGatewayNotForwarding", gateway="renamed"}', value: 1}
+  - interval: 5m
+    input_series:
+      # One gateway stays offline until it has also missed three records.
+      - {series: 'wayside_fleet_gateways{instance="one"}', values: 3x20}
+      - {series: 'wayside_fleet_gateway_offline{instance="one",gateway="a"}', values: 0 1x19}
+      - {series: 'wayside_fleet_gateway_overdue{instance="one",gateway="a"}', values: 0x9 1x10}
+      - {series: 'wayside_fleet_gateway_offline{instance="one",gateway="b"}', values: 0x20}
+      - {series: 'wayside_fleet_gateway_offline{instance="one",gateway="c"}', values: 0x20}
+      # The cloud's public address fails. The fourth gateway has a schedule.
+      - {series: 'wayside_fleet_gateways{instance="all"}', values: 4x20}
+      - {series: 'wayside_fleet_gateway_offline{instance="all",gateway="a"}', values: 0 1x19}
+      - {series: 'wayside_fleet_gateway_offline{instance="all",gateway="b"}', values: 0 1x19}
+      - {series: 'wayside_fleet_gateway_offline{instance="all",gateway="c"}', values: 0 1x19}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        eval_time: 100m
+        exp_samples:
+          - {labels: '{alertname="WaysideGatewayOffline", instance="one"}', value: 1}
+          - {labels: '{alertname="WaysideFleetNoRecords", instance="all"}', value: 1}
