@@ -217,3 +217,90 @@ func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestBackupOfOnlyTheConfigurationRestoresNoData(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	data := filepath.Join(dir, "data")
+	archive := filepath.Join(t.TempDir(), "b.tar")
+	text := "storage: {path: " + data + "}\n"
+	file := writeInto(t, dir, "wayside.yaml", text)
+	if err := os.Rename(populatedDataDir(t), data); err != nil {
+		t.Fatal(err)
+	}
+
+	run(t, "", "backup", archive, "-c", file, "--only", "data").want(t, exit.Usage, "", "expected config")
+	run(t, "", "backup", archive, "--data", data, "--only", "config").want(t, exit.Usage, "", "no configuration file")
+	run(t, "", "backup", archive, "-c", file, "--only", "config").want(t, exit.OK, "It holds secrets", "")
+	if info, err := os.Stat(archive); err != nil || info.Size() > 16<<10 {
+		t.Fatal("the backup is missing or large:", info, err)
+	}
+
+	before := filesIn(data)
+	writeInto(t, dir, "wayside.yaml", text+"# An edit.\n")
+	restore := []string{"restore", archive, "--dir", dir, "--force"}
+	run(t, "", append(restore, "--only", "data")...).want(t, exit.Failure, "", "it has only the configuration")
+	run(t, "", append(restore, "--discard-queued")...).want(t, exit.OK, "The data was not changed.", "")
+	if filesIn(dir)["wayside.yaml"] != text || !maps.Equal(before, filesIn(data)) {
+		t.Error("the restore has kept the edit, or has changed the data")
+	}
+}
+
+func TestRestoreLeavesExactlyTheDropInsOfItsBackup(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	data := filepath.Join(dir, "data")
+	dropIns := filepath.Join(dir, "wayside.d")
+	without := filepath.Join(t.TempDir(), "without.tar")
+	with := filepath.Join(t.TempDir(), "with.tar")
+	file := writeInto(t, dir, "wayside.yaml", "storage: {path: "+data+"}\n")
+	if err := os.Rename(populatedDataDir(t), data); err != nil {
+		t.Fatal(err)
+	}
+
+	run(t, "", "backup", without, "-c", file).want(t, exit.OK, anything, "")
+
+	if err := os.Mkdir(dropIns, 0o755); err != nil {
+		t.Fatal(err)
+	}
+
+	token := writeInto(t, dir, "cloud.token", "secret\n")
+	writeInto(t, dropIns, "empty.yaml", "")
+	writeInto(t, dropIns, "site.yaml", "uplink: {url: 'pulsar+ssl://localhost', auth: {token_file: "+token+"}}\n")
+	saved := filesIn(dropIns)
+	run(t, "", "backup", with, "-c", file, "--only", "config").want(t, exit.OK, anything, "")
+
+	if err := cmp.Or(os.RemoveAll(dropIns), os.Remove(token)); err != nil {
+		t.Fatal(err)
+	}
+
+	run(t, "", "restore", with, "--dir", dir).want(t, exit.OK, "site.yaml", "")
+	if !maps.Equal(saved, filesIn(dropIns)) || filesIn(dir)["cloud.token"] == "" {
+		t.Fatalf("a drop-in or the file that it names is missing: %v", filesIn(dropIns))
+	}
+
+	writeInto(t, dropIns, "later.yaml", "limits: {memory: 64MiB}\n")
+	run(t, "", "restore", with, "--dir", dir).want(t, exit.Failure, "", "later.yaml (not in the backup")
+	run(t, "", "restore", without, "--dir", dir, "--only", "data", "--force").want(t, exit.OK, anything, "")
+	run(t, "", "restore", with, "--dir", dir, "--force").want(t, exit.OK, "later.yaml (removed)", "")
+	if !maps.Equal(saved, filesIn(dropIns)) {
+		t.Errorf("the drop-ins are %v, want %v", filesIn(dropIns), saved)
+	}
+
+	writeInto(t, dropIns, "notes.txt", "not a drop-in")
+	run(t, "", "restore", without, "--dir", dir, "--force").want(t, exit.OK, "site.yaml (removed)", "")
+	if left := slices.Collect(maps.Keys(filesIn(dropIns))); !slices.Equal(left, []string{"notes.txt"}) {
+		t.Errorf("a backup without drop-ins has left %v", left)
+	}
+
+	// A restore changes nothing behind a link, so it cannot give these drop-ins the state of either backup.
+	shared := t.TempDir()
+	writeInto(t, shared, "site.yaml", "")
+	if err := cmp.Or(os.RemoveAll(dropIns), os.Symlink(shared, dropIns)); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, archive := range []string{with, without} {
+		run(t, "", "restore", archive, "--dir", dir, "--force").want(t, exit.Failure, "", "behind a link")
+	}
+}

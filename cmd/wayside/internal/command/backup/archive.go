@@ -3,9 +3,9 @@
 // A backup is a tar archive of these entries, in this order:
 //
 //	wayside-backup.json  the manifest
-//	files/PATH           the configuration file, and the files that it names, by their absolute paths,
-//	                     each after its directory
-//	data/NAME            the files of the store
+//	files/PATH           the configuration file, its drop-ins and the files that they name, by their absolute
+//	                     paths, each after its directory
+//	data/NAME            the files of the store; none with --only config
 //	SHA256               the checksum of all earlier bytes of the archive
 package backup
 
@@ -52,16 +52,20 @@ type file struct {
 	content []byte
 }
 
-// paths returns the files that belong in the archive, apart from the store's. text is the configuration.
-func (m *manifest) paths(text []byte) (paths []string) {
+// paths returns the files that belong in the archive, apart from the store's.
+func (m *manifest) paths(in config.Input) (paths []string) {
 	if m.Config == "" {
 		return nil
 	}
 
-	cfg := m.load(text)
+	cfg := m.load(in)
 	dir := filepath.Dir(m.Config)
-	// those of wayside init
-	for _, path := range append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) {
+	all := append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) // the CA of wayside init
+	for _, d := range in.DropIns {
+		all = append(all, d.File)
+	}
+
+	for _, path := range all {
 		if path = m.abs(path); !slices.Contains(paths, path) && path != m.Config {
 			paths = append(paths, path)
 		}
@@ -70,13 +74,22 @@ func (m *manifest) paths(text []byte) (paths []string) {
 	return append(paths, m.Config)
 }
 
-// load returns the valid settings of a configuration. It ignores the environment, so that a restore finds the same
-// paths.
-func (m *manifest) load(text []byte) config.Loaded {
+// load returns the valid settings of a configuration. It ignores flags and the environment, so that a restore finds
+// the same paths.
+func (m *manifest) load(in config.Input) config.Loaded {
+	files := config.Input{File: m.Config, Text: in.Text, DropIns: in.DropIns}
 	noVariables := func(string) (string, bool) { return "", false }
-	cfg, _ := config.Input{File: m.Config, Text: string(text)}.Load(noVariables) // valid keys are set despite errors
+	cfg, _ := files.Load(noVariables) // valid keys are set despite errors
 	return cfg
 }
+
+// isDropIn reports whether the absolute path is that of a drop-in of the configuration.
+func (m *manifest) isDropIn(path string) bool {
+	return filepath.Dir(path) == config.DropInDir(m.Config) && config.IsDropInName(filepath.Base(path))
+}
+
+// isSettings reports whether the absolute path is that of the configuration file or of one of its drop-ins.
+func (m *manifest) isSettings(path string) bool { return path == m.Config || m.isDropIn(path) }
 
 func (m *manifest) abs(path string) string {
 	if filepath.IsAbs(path) {
@@ -103,6 +116,7 @@ type archive struct {
 	manifest
 	owner    *tar.Header // has the owner of the data directory
 	files    []file      // the configuration is last
+	hasData  bool        // false for a backup of only the configuration
 	settings config.Loaded
 	dirs     map[string]*tar.Header // the directories of files, by path
 	body     *io.SectionReader      // all but the trailer
@@ -139,14 +153,10 @@ func readArchive(f *os.File) (*archive, error) {
 		return nil, err
 	}
 
-	var text []byte
-	if last := len(a.files) - 1; last >= 0 {
-		text = a.files[last].content
-	}
+	in := a.input()
+	a.settings = a.load(in)
 
-	a.settings = a.load(text)
-
-	allowed := a.paths(text)
+	allowed := a.paths(in)
 	for _, f := range a.files {
 		if !slices.Contains(allowed, f.path) || !filepath.IsAbs(f.path) || filepath.Clean(f.path) != f.path {
 			return nil, fmt.Errorf("it contains %q, which its configuration does not name", f.path)
@@ -163,6 +173,26 @@ func readArchive(f *os.File) (*archive, error) {
 	return a, nil
 }
 
+// input returns the archived configuration file with its drop-ins.
+func (a *archive) input() (in config.Input) {
+	for _, f := range a.files {
+		if f.path == a.Config {
+			in.Text = string(f.content)
+		} else if a.isDropIn(f.path) {
+			in.DropIns = append(in.DropIns, config.DropIn{File: f.path, Text: string(f.content)})
+		}
+	}
+
+	slices.SortFunc(in.DropIns, func(x, y config.DropIn) int { return strings.Compare(x.File, y.File) })
+
+	return in
+}
+
+// has reports whether the archive has a file with the absolute path.
+func (a *archive) has(path string) bool {
+	return slices.ContainsFunc(a.files, func(f file) bool { return f.path == path })
+}
+
 // collect returns a function for walk that reads everything except the store.
 func (a *archive) collect() func(*tar.Header, io.Reader) error {
 	room := int64(maxFileBytes)
@@ -170,6 +200,7 @@ func (a *archive) collect() func(*tar.Header, io.Reader) error {
 	return func(h *tar.Header, r io.Reader) error {
 		name, isData := strings.CutPrefix(h.Name, dataPrefix)
 		if isData && h.Typeflag == tar.TypeReg && boltstore.IsStoreFile(name) {
+			a.hasData = true
 			return nil
 		}
 

@@ -33,14 +33,23 @@ func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Save the data, configuration and credentials in one file",
-		Long: "Writes a tar archive with the data directory, the configuration, every file that it names, and the CA of wayside init. " +
-			"The broker may be running or stopped. FILE appears only when it is complete, and may replace an earlier backup.\n\n" +
+		Long: "Writes a tar archive with the data directory, the configuration with its drop-in files, " +
+			"every file that they name, and the CA of wayside init. " +
+			"The broker may be running or stopped. FILE appears only when it is complete, " +
+			"and may replace an earlier backup.\n\n" +
+			"With --only config, the archive is small enough for a metered link. It then lacks the data directory, " +
+			"which has the messages, the MQTT sessions and the retained values.\n\n" +
 			"The archive holds private keys and tokens, and is not encrypted.",
 		Example: "  sudo wayside backup /media/usb/pump-7-$(date +%F-%H%M%S).tar",
 		Args:    command.Exactly("FILE"),
 	}
 	flags := command.AddConfigFlags(c)
+	only := c.Flags().String("only", "", "save only one `PART`: config")
 	c.RunE = func(c *cobra.Command, args []string) error {
+		if *only != "" && *only != onlyConfig {
+			return command.Invalid("--only "+*only, "expected config")
+		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
 
@@ -51,7 +60,11 @@ func Command(env *command.Env) *cobra.Command {
 			return err
 		}
 
-		size, err := save(ctx, env, &cfg, args[0])
+		if *only == onlyConfig && cfg.Input.File == "" {
+			return command.Invalid("--only config", "there is no configuration file; name one with -c")
+		}
+
+		size, err := save(ctx, env, &cfg, args[0], *only)
 		if _, explained := errors.AsType[*exit.Error](err); err != nil && !explained {
 			return exit.New(exit.Failure, "no backup was written", args[0], reason(err))
 		} else if err != nil {
@@ -68,8 +81,8 @@ func Command(env *command.Env) *cobra.Command {
 	return c
 }
 
-// save writes the archive to target and returns its size.
-func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target string) (size int64, err error) {
+// save writes the archive to target and returns its size. only is the value of --only.
+func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target, only string) (size int64, err error) {
 	if old, err := os.Open(target); err == nil {
 		defer old.Close()
 
@@ -117,10 +130,13 @@ func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target stri
 			}
 		}
 
-		if err := readStore(ctx, m.DataDir, func(name string, size int64, content io.Reader) error {
+		addData := func(name string, size int64, content io.Reader) error {
 			return add(&tar.Header{Name: dataPrefix + name, Size: size, Mode: 0o600, ModTime: m.Time}, content)
-		}); err != nil {
-			return err
+		}
+		if only != onlyConfig {
+			if err := readStore(ctx, m.DataDir, addData); err != nil {
+				return err
+			}
 		}
 
 		err := w.Flush()
@@ -160,7 +176,7 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 	files := []file{first}
 	room := maxFileBytes - h.Size
 
-	for _, path := range m.paths([]byte(cfg.Input.Text)) {
+	for _, path := range m.paths(cfg.Input) {
 		f := file{path: path}
 		info, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || (err == nil && !info.Mode().IsRegular()) {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -99,13 +100,13 @@ func (r *restore) commitFiles() error {
 	}
 
 	marker := filepath.Join(r.dir, filepath.Base(r.archive.Config)+host.RestoringSuffix)
-	if len(r.targets) > 1 {
+	if len(r.targets)+len(r.removals) > 1 {
 		if err := errors.Join(os.MkdirAll(marker, 0o700), syncDir(r.dir)); err != nil {
 			return err
 		}
 	}
 
-	if err := r.renameFiles(); err != nil {
+	if err := r.replaceFiles(); err != nil {
 		return err
 	}
 
@@ -117,16 +118,22 @@ func (r *restore) commitFiles() error {
 	return errors.Join(os.Remove(marker), syncDir(r.dir))
 }
 
-// renameFiles durably renames the staged files. The slow syncs follow the last rename, so that a running broker hardly
-// ever sees a key without its certificate.
-func (r *restore) renameFiles() error {
+// replaceFiles durably removes r.removals and renames the staged files. The slow syncs follow the last rename, so that
+// a running broker hardly ever sees a key without its certificate.
+func (r *restore) replaceFiles() error {
+	for _, t := range r.removals {
+		if err := t.inRoot(func(root *os.Root) error { return root.Remove(t.name) }); err != nil {
+			return err
+		}
+	}
+
 	for _, t := range r.targets {
 		if err := t.inRoot(func(root *os.Root) error { return root.Rename(t.stagedName(), t.name) }); err != nil {
 			return err
 		}
 	}
 
-	for _, t := range r.targets {
+	for _, t := range slices.Concat(r.removals, r.targets) {
 		for _, dir := range t.dirs() {
 			if err := t.inRoot(func(root *os.Root) error { return r.finishDir(root, dir) }); err != nil {
 				return err

@@ -92,6 +92,16 @@ func (r *restore) restoresConfig() bool { return r.only != onlyData && len(r.arc
 // plan chooses the files to write, or returns why the restore must not begin. It changes nothing. What a new
 // installation has needs no --force: the default configuration, and a store without topics.
 func (r *restore) plan() error {
+	if !r.archive.hasData {
+		if r.only == onlyData {
+			return exit.New(exit.Failure, "cannot use the backup", r.file, "it has only the configuration"+unchanged)
+		}
+
+		r.only = onlyConfig
+		r.discardQueued = false
+		r.notes.WriteString("\nThe backup has only the configuration: no messages, MQTT sessions or retained values.\n")
+	}
+
 	if r.only == onlyConfig && !r.restoresConfig() {
 		return exit.New(exit.Failure, "cannot use the backup", r.file, "it has no configuration"+unchanged)
 	}
@@ -103,6 +113,14 @@ func (r *restore) plan() error {
 	overwritten, err := r.planFiles()
 	if err != nil {
 		return err
+	}
+
+	if err := r.planRemovals(); err != nil {
+		return err
+	}
+
+	for _, t := range r.removals {
+		overwritten = append(overwritten, t.path+" (not in the backup, so it would be removed)")
 	}
 
 	contents, err := r.planData()
@@ -207,6 +225,41 @@ func (r *restore) planFiles() (overwritten []string, err error) {
 	return overwritten, r.checkOutside(outside)
 }
 
+// planRemovals sets r.removals.
+func (r *restore) planRemovals() error {
+	if !r.restoresConfig() {
+		return nil
+	}
+
+	present, err := config.DropIns(filepath.Join(r.dir, filepath.Base(r.archive.Config)))
+	if err != nil {
+		return err
+	}
+
+	dir := config.DropInDir(r.archive.Config)
+	for _, path := range present {
+		name := filepath.Base(path)
+		if r.archive.has(filepath.Join(dir, name)) {
+			continue
+		}
+
+		if isLink(filepath.Dir(path)) {
+			return exit.New(exit.Failure, "a drop-in is not in the backup", path,
+				"it is behind a link, so remove it yourself and restore again"+unchanged)
+		}
+
+		t := target{file: file{path: path}, root: r.dir, name: filepath.Join(filepath.Base(dir), name)}
+		r.removals = append(r.removals, t)
+	}
+
+	return nil
+}
+
+func isLink(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.Mode().Type() == fs.ModeSymlink
+}
+
 // readRegular is like os.ReadFile, but refuses a device, a pipe and a file that is larger than any in an archive.
 func readRegular(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxFileBytes) {
@@ -228,13 +281,12 @@ func (r *restore) locate(f file) (t target, inside bool) {
 			continue
 		}
 
-		if boltstore.IsStoreFile(name) || (isSystemDir(dir.named) && f.path != r.archive.Config) {
+		if boltstore.IsStoreFile(name) || (isSystemDir(dir.named) && !r.archive.isSettings(f.path)) {
 			return t, false
 		}
 
 		for part := name; part != "."; part = filepath.Dir(part) {
-			info, err := os.Lstat(filepath.Join(dir.named, part))
-			if err == nil && info.Mode().Type() == fs.ModeSymlink {
+			if isLink(filepath.Join(dir.named, part)) {
 				return t, false
 			}
 		}
@@ -255,8 +307,7 @@ func (r *restore) checkOutside(files []file) error {
 		path = r.archive.abs(path)
 		required = append(required, path)
 
-		archived := slices.ContainsFunc(r.archive.files, func(f file) bool { return f.path == path })
-		if _, err := os.Stat(path); err != nil && !archived { // the original ran without it too
+		if _, err := os.Stat(path); err != nil && !r.archive.has(path) { // the original ran without it too
 			r.env.Warn([]string{
 				"the configuration names " + path + ", which is neither in the backup nor on this system",
 			})
@@ -284,7 +335,7 @@ func (r *restore) checkOutside(files []file) error {
 		fmt.Fprintf(&r.notes, "  %s %s; %s\n", tty.Escape(f.path), state, tty.Escape(extract))
 
 		lacksRequired := missing && slices.Contains(required, f.path)
-		configDiffers := f.path == r.archive.Config && !same
+		configDiffers := r.archive.isSettings(f.path) && !same
 		if lacksRequired || configDiffers {
 			refusals = append(refusals, exit.New(exit.Failure, "a required file "+state, f.path,
 				"it is outside the configuration and data directories or behind a link, so install it yourself and restore again"+

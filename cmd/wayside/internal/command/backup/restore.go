@@ -29,8 +29,9 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 		Short: "Restore a gateway from a file of wayside backup",
 		Long: "Verifies the archive, and restores the configuration directory and the data directory, with owners " +
 			"and modes. Files that belong outside these two directories are listed, but not restored. The broker " +
-			"must be stopped, except with --only config. The gateway keeps its edge ID, also on other hardware, so " +
-			"do not run the original as well.",
+			"must be stopped, except with --only config, which a backup without data implies. Drop-in files that the " +
+			"backup lacks are removed. The gateway keeps its edge ID, also on other hardware, so do not run the " +
+			"original as well.",
 		Example: "  sudo systemctl stop wayside\n  sudo wayside restore /media/usb/pump-7.tar\n" +
 			"  sudo wayside restore /media/usb/pump-7.tar --only config --force",
 		Args: command.Exactly("FILE"),
@@ -85,6 +86,7 @@ type restore struct {
 	archive *archive
 
 	targets      []target        // the files to write; the configuration is last
+	removals     []target        // the drop-ins that the archive lacks; they have no header or content
 	adoptDataDir bool            // the data directory is Wayside's alone, so its owner may be corrected
 	notes        strings.Builder // printed after a success
 	unknownOwner string          // a user and group of the archive that this system lacks
@@ -111,6 +113,10 @@ func (r *restore) run(ctx context.Context) error {
 	out := r.env.Stdout
 	for _, t := range r.targets {
 		fmt.Fprintln(out, t.path)
+	}
+
+	for _, t := range r.removals {
+		fmt.Fprintln(out, t.path, "(removed)")
 	}
 
 	next := "The data was not changed. Restart the broker to use the configuration."
