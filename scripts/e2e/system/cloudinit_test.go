@@ -44,6 +44,10 @@ func TestCloudInit(t *testing.T) {
 		t.Parallel()
 		testSetupSurvivesPowerCuts(t, ops)
 	})
+	t.Run("replacement", func(t *testing.T) {
+		t.Parallel()
+		testBackupReplacesACard(t, ops)
+	})
 }
 
 func testLaterBootsReplaceOnlyTheToken(t *testing.T, ops operator) {
@@ -54,7 +58,8 @@ func testLaterBootsReplaceOnlyTheToken(t *testing.T, ops operator) {
 	c.run(t, "test -e /var/lib/imager-ran; cloud-init schema --config-file /boot/firmware/user-data")
 
 	// A power cut just before the end of the setup leaves a token that is overwritten, but not yet deleted.
-	c.run(t, "echo '# An edit.' >>"+configFile+`; sha256sum /etc/wayside/* | grep -v cloud.token >/var/lib/sums
+	c.run(t, "echo '# An edit.' >>"+configFile+`
+		find /etc/wayside -type f ! -name cloud.token | xargs sha256sum >/var/lib/sums
 		echo overwritten >/boot/firmware/cloud.token.used; sync`)
 	c.kill()
 	c.boot()
@@ -73,8 +78,8 @@ func testLaterBootsReplaceOnlyTheToken(t *testing.T, ops operator) {
 func testSetupSurvivesPowerCuts(t *testing.T, ops operator) {
 	c := newCard(t, "pump-9", "", "dsmode: local\n")
 
-	// The first line is from dpkg. The second is from wayside config check, when fleet.yaml has been appended.
-	for _, line := range []string{"Unpacking wayside", "wayside.yaml: ok"} {
+	// The first line is from dpkg. The second is from wayside config check, when fleet.yaml has been installed.
+	for _, line := range []string{"Unpacking wayside", "fleet.yaml: ok"} {
 		c.boot()
 		c.awaitConsole(cloudInitFinished)
 		c.awaitConsole(line)
@@ -128,8 +133,11 @@ func newCard(t *testing.T, name, userData, metaData string) *card {
 // copyToBootPartition copies a file of the host. The machine must be off.
 func (c *card) copyToBootPartition(t *testing.T, path string) {
 	t.Helper()
-	runOnHost(t, "mcopy", "-i", c.dir+"/card.img@@4096M", path, "::")
+	runOnHost(t, "mcopy", "-o", "-i", c.bootPartition(), path, "::")
 }
+
+// bootPartition returns the partition's name for mtools.
+func (c *card) bootPartition() string { return c.dir + "/card.img@@4096M" }
 
 // addToken issues a new token, and copies it to the boot partition.
 func (c *card) addToken(t *testing.T) {
@@ -196,10 +204,7 @@ func (c *card) checkFleetMember(t *testing.T, ops operator) {
 		runOnHost(t, "wayside", append([]string{"pub", topic, "--key", key, "-m", "ON"}, ops...)...)
 	}
 
-	// The cloud's certificate is for localhost, so the guest relays that port to the host.
-	c.run(t, "systemd-run busybox nc -ll -p 16651 -e /usr/bin/busybox nc 10.0.2.2 16651")
-	c.synchronizeClock(t)
-
+	c.connectToCloud(t)
 	c.awaitReading(t, reading)
 	c.awaitStatusRecord(t, ops)
 
@@ -213,6 +218,15 @@ func (c *card) checkFleetMember(t *testing.T, ops operator) {
 	}
 
 	t.Log(c.run(t, "wayside status || true"))
+}
+
+// connectToCloud gives the guest a correct clock and a path to the cloud, until the next boot.
+func (c *card) connectToCloud(t *testing.T) {
+	t.Helper()
+
+	// The cloud's certificate is for localhost, so the guest relays that port to the host.
+	c.run(t, "systemd-run busybox nc -ll -p 16651 -e /usr/bin/busybox nc 10.0.2.2 16651")
+	c.synchronizeClock(t)
 }
 
 // awaitReading waits until the cloud has the reading, and checks that it is under the gateway's name.

@@ -97,16 +97,19 @@ func (m *machine) publishWithTLS(ca, password, topic, payload string) error {
 
 // connectWithTLS connects as the user boiler. The caller must disconnect the client.
 func (m *machine) connectWithTLS(ca, password string) (paho.Client, error) {
+	c := paho.NewClient(m.optionsWithTLS(ca, password))
+	return c, awaitToken(c.Connect())
+}
+
+// optionsWithTLS returns the options of a client with the user boiler, which trusts only ca.
+func (m *machine) optionsWithTLS(ca, password string) *paho.ClientOptions {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(ca))
-	c := paho.NewClient(paho.NewClientOptions().AddBroker("mqtts://" +
-		m.mqttTLSAddr).SetConnectTimeout(timeout).SetAutoReconnect(false).
-		SetUsername("boiler").SetPassword(password).SetTLSConfig(&tls.Config{
-		RootCAs:    roots,
-		ServerName: "gateway.local",
-	}))
 
-	return c, awaitToken(c.Connect())
+	return paho.NewClientOptions().AddBroker("mqtts://" + m.mqttTLSAddr).
+		SetConnectTimeout(timeout).SetAutoReconnect(false).
+		SetUsername("boiler").SetPassword(password).
+		SetTLSConfig(&tls.Config{RootCAs: roots, ServerName: "gateway.local"})
 }
 
 func awaitToken(token paho.Token) error {
