@@ -221,6 +221,7 @@ func (s *persistentSensor) subscribe(t *testing.T, filter string) {
 // expect fails the test unless the next message is want.
 func (s *persistentSensor) expect(t *testing.T, want string) {
 	t.Helper()
+
 	select {
 	case got := <-s.received:
 		if got != want {

@@ -162,7 +162,9 @@ func (g *dropInGateway) wantBadEditsRefused() {
 	if os.Geteuid() == 0 {
 		ca, err := os.ReadFile(g.path("cloud-ca.crt"))
 		harness.Must(g.t, err)
-		edits = append(edits, badEdit{g.path("cloud-ca.crt"), g.write("root.crt", string(ca), 0o600), "permission denied"})
+
+		rootOnly := g.write("root.crt", string(ca), 0o600)
+		edits = append(edits, badEdit{g.path("cloud-ca.crt"), rootOnly, "permission denied"})
 	}
 
 	before := g.settings()

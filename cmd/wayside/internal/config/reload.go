@@ -52,6 +52,7 @@ func mergeOrigins(old, now map[string]origin, keys []string) map[string]origin {
 	}
 	merged := maps.Clone(now)
 	maps.DeleteFunc(merged, isOld)
+
 	for path, at := range old {
 		if isOld(path, at) {
 			merged[path] = at

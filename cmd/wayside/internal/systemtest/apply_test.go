@@ -224,6 +224,7 @@ func TestInitLeavesDropInsAlone(t *testing.T) {
 
 	const text = "log: {level: debug}"
 	dropIn := writeInto(t, filepath.Join(dir, "wayside.d"), "fleet.yaml", text)
+
 	for _, flags := range [][]string{nil, {"--force"}} {
 		run(t, "", append([]string{"init", "--dir", dir}, flags...)...).want(t, exit.OK, dropIn, anything)
 		run(t, "", "config", "show", "-c", filepath.Join(dir, "wayside.yaml")).want(t, exit.OK, "# "+dropIn+":1\n", "")

@@ -142,7 +142,8 @@ func TestFleetConfigurationIsTheOneThatDocumentsShow(t *testing.T) {
 	}
 
 	userData := readRepoFile(t, "configs/user-data")
-	if !strings.Contains(userData, "fleet.yaml /etc/wayside/wayside.d/fleet.yaml") || strings.Contains(userData, "acme/") {
+	if !strings.Contains(userData, "fleet.yaml /etc/wayside/wayside.d/fleet.yaml") ||
+		strings.Contains(userData, "acme/") {
 		t.Error("configs/user-data does not take all its routes from fleet.yaml")
 	}
 }

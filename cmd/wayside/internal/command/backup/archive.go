@@ -61,6 +61,7 @@ func (m *manifest) paths(in config.Input) (paths []string) {
 	cfg := m.load(in)
 	dir := filepath.Dir(m.Config)
 	all := append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) // the CA of wayside init
+
 	for _, d := range in.DropIns {
 		all = append(all, d.File)
 	}
