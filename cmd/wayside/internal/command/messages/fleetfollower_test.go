@@ -82,6 +82,7 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 
 	add("escapes", `,"version":"\"\\\n\t\u2028","config":"`+strings.Repeat("\xff", 3000)+`"`)
 	add("codes", `,"problems":["\n"`+strings.Repeat(`,"a"`, 900)+`]`)
+	add("topics", `,"subscribed":["`+strings.Repeat("\xff", 3000)+`"]`)
 	add(strings.Repeat("x", maxEdgeID+1), "")
 	add(`"}`, "")
 
@@ -94,13 +95,14 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for name, want := range map[string]int{"info": 2, "problem": 1, "clients": 0} {
+	for name, want := range map[string]int{"info": 3, "problem": 1, "clients": 0} {
 		if got := len(families["wayside_fleet_gateway_"+name].GetMetric()); got != want {
 			t.Errorf("%s has %d series, want %d", name, got, want)
 		}
 	}
 
 	if len(f.devices["escapes"].record.Config) > maxFieldText ||
+		len(f.devices["topics"].record.Subscribed) > 0 ||
 		cap(f.devices["codes"].record.Problems) > 2*maxProblems {
 		t.Error("a record is kept at its full size")
 	}

@@ -166,6 +166,11 @@ func (d *device) decode(payload []byte) bool {
 	r.Problems = slices.Clone(r.Problems) // frees the unused capacity
 	r.LimitNames()
 
+	// A topic that is cut would no longer match, so only a list that no gateway can send is dropped.
+	if len(strings.Join(r.Subscribed, "")) > api.MaxRecordSize {
+		r.Subscribed = nil
+	}
+
 	for i := range r.Problems {
 		cutText(&r.Problems[i])
 	}
