@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -193,14 +194,17 @@ func (r *TopicReader) open(name string) (*partitionReader, error) {
 
 // read handles the commands of a partition's connection until that fails.
 func (r *TopicReader) read(p *partitionReader) error {
-	for used := uint32(topicPermits); ; {
-		if used >= topicPermits/2 {
-			err := p.conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: new(used)})
+	owed := uint32(topicPermits) // the permits that the next FLOW grants
+	for {
+		if owed >= topicPermits/2 {
+			// A batch can claim any number of messages, but Pulsar accepts only a positive int32 here.
+			granted := min(owed, math.MaxInt32)
+			err := p.conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &granted})
 			if err != nil {
 				return err
 			}
 
-			used = 0
+			owed -= granted
 		}
 
 		cmd, err := p.conn.Next()
@@ -215,7 +219,7 @@ func (r *TopicReader) read(p *partitionReader) error {
 				return err
 			}
 
-			used += permits
+			owed += permits
 			p.position.Store(new(PositionOf(cmd.GetMessage().GetMessageId())))
 			async.Signal(p.advanced)
 		case pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE:
@@ -237,7 +241,7 @@ func (r *TopicReader) readEntry(p *partitionReader) (permits uint32, err error) 
 		return 0, err
 	}
 
-	// If that fails, the entry is empty and therefore unreadable.
+	// After an error, entry is empty and therefore unreadable.
 	brokerMetadata, entry, _ := wire.SplitBrokerEntry(data)
 
 	var arrived time.Time
