@@ -38,9 +38,9 @@ type Component interface {
 	// Effects records in edit how the change to next affects stored state. next has the type of the receiver. Effects
 	// changes nothing, and an error refuses the edit.
 	Effects(edit *Edit, next Component) error
-	// PrepareReload does the part of a reload that can fail. Unless another part refuses the reload, the daemon then
-	// calls apply, which may be nil. apply describes its changes and their effects in sentences, apart from the changed
-	// keys.
+	// PrepareReload does the part of a reload that can fail. The daemon then calls apply, which may be nil, unless
+	// another part refuses the reload or next is only being checked. apply describes its changes and their effects in
+	// sentences, apart from the changed keys.
 	PrepareReload(next Component) (apply func() (changes, effects []string), err error)
 
 	// Status returns the section of the status, which is encoded as JSON, or nil for none.

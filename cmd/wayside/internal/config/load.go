@@ -62,10 +62,11 @@ type Loaded struct {
 }
 
 // Load applies file, unless it is empty, then its drop-ins, then the WAYSIDE_* environment variables, and then
-// overrides to the defaults. The error is an *exit.Error that lists every problem.
+// overrides to the defaults. The error is an *exit.Error that names the first unreadable file, or else lists every
+// problem. Unless file itself is unreadable, the result has the valid settings despite an error.
 func Load(file string, overrides []Override, lookupEnv func(string) (string, bool)) (Loaded, error) {
 	in, readErr := ReadInput(file)
-	if in.File != file {
+	if in.File != file { // The main file is unreadable.
 		return Loaded{}, readErr
 	}
 

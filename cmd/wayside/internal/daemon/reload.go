@@ -73,8 +73,8 @@ func (s *server) applyReload() (api.ReloadResult, error) {
 	return r, err
 }
 
-// prepareReload checks cfg and changes nothing. commit applies it, and adds what the components report to the result.
-// The caller holds reloadMu.
+// prepareReload checks cfg and applies none of it. commit applies it, and adds what the components report to the
+// result. The caller holds reloadMu.
 func (s *server) prepareReload(cfg *config.Loaded) (r api.ReloadResult, commit func(*api.ReloadResult) error, _ error) {
 	if err := checkNewProblems(s.current.Load(), cfg); err != nil {
 		return r, nil, err

@@ -57,6 +57,7 @@ func (s *server) checkStaged(r *http.Request) (any, error) {
 	var result StagedResult
 	result.Warnings, _ = Check(&cfg) // The errors that remain are those of the running configuration too.
 
+	// Unlike the result of prepareReload, this includes the changes that await a restart.
 	running := s.current.Load()
 	if unrouted := s.describeUnrouted(&running.Config, &cfg.Config); unrouted != "" {
 		result.Refusals = append(result.Refusals, unrouted)

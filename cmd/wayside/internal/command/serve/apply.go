@@ -102,7 +102,7 @@ func (a *applier) readDropIn(path string) (err error) {
 // applyResult describes a drop-in that has been installed.
 type applyResult struct {
 	api.ReloadResult
-	Reloaded bool `json:"reloaded"` // false if the broker has not answered
+	Reloaded bool `json:"reloaded"` // false if the broker is stopped, or the request to reload has failed
 }
 
 // apply stages, checks, installs and reloads the drop-in.

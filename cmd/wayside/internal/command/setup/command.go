@@ -106,7 +106,9 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n",
 		o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
 	fmt.Fprintln(env.Stdout, describeWhenFull(cfg.Storage.WhenFull))
-	if dropIns, _ := config.DropIns(o.path(configFile)); len(dropIns) > 0 { // The start reports an error.
+
+	dropIns, _ := config.DropIns(o.path(configFile)) // The broker's start reports an unreadable directory.
+	if len(dropIns) > 0 {
 		fmt.Fprintf(env.Stdout, "These drop-ins are kept, and their settings take precedence: %s.\n",
 			strings.Join(dropIns, ", "))
 	}
