@@ -62,10 +62,14 @@ func (s *server) findStartProblems() []problem {
 		return s.problemInFiles(os.ErrNotExist)
 	}
 
+	s.reloadMu.Lock()
+	defer s.reloadMu.Unlock()
+
 	return s.findProblemsOfRestart(&cfg)
 }
 
-// findProblemsOfRestart returns the fatal problems that a restart with cfg would have.
+// findProblemsOfRestart returns the fatal problems that a restart with cfg would have. The caller holds reloadMu,
+// because two checks would take a new listen address from each other.
 func (s *server) findProblemsOfRestart(cfg *config.Loaded) []problem {
 	if err := s.checkConfigRestored(); err != nil {
 		return s.problemInFiles(err)

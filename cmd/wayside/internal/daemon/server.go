@@ -90,7 +90,7 @@ type server struct {
 	uplinkFiles      []*creds.ReloadingFile // the uplink's credential files
 	cloudCredentials cloudCredentials
 	wear             wearMeter
-	reloadMu         sync.Mutex  // serializes reloads and checks of a staged drop-in
+	reloadMu         sync.Mutex  // serializes reloads, and the checks of a reload or a restart
 	schemas          schemaFiles // guarded by reloadMu after the start
 	inbound          creds.Inbound
 	ready            bool // start succeeded; keep the data directory

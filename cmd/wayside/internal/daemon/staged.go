@@ -42,15 +42,7 @@ func (s *server) checkStaged(r *http.Request) (any, error) {
 		return nil, err
 	}
 
-	s.reloadMu.Lock()
-	_, _, err = s.prepareReload(&cfg)
-	s.reloadMu.Unlock()
-
-	if err == nil {
-		_, err = describeProblems(&cfg, s.findProblemsOfRestart(&cfg))
-	}
-
-	if err != nil {
+	if err := s.checkReloadAndRestart(&cfg); err != nil {
 		return nil, invalidConfig(err)
 	}
 
@@ -73,6 +65,19 @@ func (s *server) checkStaged(r *http.Request) (any, error) {
 	}
 
 	return result, nil
+}
+
+// checkReloadAndRestart returns an error if a reload or the next start could not use cfg.
+func (s *server) checkReloadAndRestart(cfg *config.Loaded) error {
+	s.reloadMu.Lock()
+	defer s.reloadMu.Unlock()
+
+	_, _, err := s.prepareReload(cfg)
+	if err == nil {
+		_, err = describeProblems(cfg, s.findProblemsOfRestart(cfg))
+	}
+
+	return err
 }
 
 // loadStaged returns the configuration that the next reload would read if the staged file had the given name. Its

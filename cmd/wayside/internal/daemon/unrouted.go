@@ -69,14 +69,15 @@ func (s *server) activeTopics() []seenTopic {
 		return topics
 	}
 
-	var saved []seenTopic
+	// They come last, so that the next stop replaces a retired sensor by one of this run.
 	for _, t := range s.routeWatch.activeAtStart {
-		t.label = cmp.Or(t.MQTT, t.Topic)
-		saved = append(saved, t)
-		topics = slices.DeleteFunc(topics, t.isSame)
+		if !slices.ContainsFunc(topics, t.isSame) {
+			t.label = cmp.Or(t.MQTT, t.Topic)
+			topics = append(topics, t)
+		}
 	}
 
-	return append(saved, topics...)
+	return topics
 }
 
 // saveActiveTopics stores one active topic of each route for the next run.

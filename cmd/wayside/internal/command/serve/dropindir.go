@@ -102,7 +102,16 @@ func (d *dropInDir) install(path string) (undo func() error, _ error) {
 }
 
 func (d *dropInDir) rename(path string) error {
-	return writeError(path, cmp.Or(os.Rename(d.staged, path), d.sync()))
+	if err := os.Rename(d.staged, path); err != nil {
+		return writeError(path, err)
+	}
+
+	if err := d.sync(); err != nil {
+		return exit.New(exit.Failure, "cannot sync", d.path,
+			exit.OSReason(err)+"; "+path+" is replaced but not reloaded, so check the disk and repeat the command")
+	}
+
+	return nil
 }
 
 // sync syncs the directory, and its entry in the parent.
