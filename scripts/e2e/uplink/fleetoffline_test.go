@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
+	"math"
 	"testing"
 	"time"
 
@@ -111,6 +112,7 @@ func TestCloudFleetReadsPastDamagedMessages(t *testing.T) {
 	sendDamaged := func() {
 		for _, header := range []*pulsarpb.MessageMetadata{
 			{NumMessagesInBatch: new(int32(1_000_000))},
+			{NumMessagesInBatch: new(int32(math.MaxInt32))}, // its permits do not fit into one FLOW
 			{Compression: pulsarpb.CompressionType_ZLIB.Enum(), UncompressedSize: new(uint32(2e9))},
 			{Uuid: new("a"), NumChunksFromMsg: new(int32(2)), TotalChunkMsgSize: new(int32(2e9))},
 		} {
@@ -123,5 +125,5 @@ func TestCloudFleetReadsPastDamagedMessages(t *testing.T) {
 	c.sendRecord("after")
 	sendDamaged()
 
-	c.fleet().Want(t, harness.ExitOK, "2 gateways, 0 unhealthy; skipped 6 unreadable messages", "skipping encrypted")
+	c.fleet().Want(t, harness.ExitOK, "2 gateways, 0 unhealthy; skipped 8 unreadable messages", "skipping encrypted")
 }
