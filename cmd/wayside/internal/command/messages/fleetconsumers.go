@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,7 +48,12 @@ func (f *fleetFlags) newConsumerChecks(env *command.Env, status edge.TopicName) 
 
 	client := adminclient.New(f.cloudAdmin, env.Credentials)
 	if u, err := url.Parse(f.cloudAdmin); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
-		return nil, command.Invalid("--cloud-admin "+client.URL, "expected https://HOST:PORT or http://HOST:PORT")
+		given := client.URL // without a password
+		if !strings.Contains(f.cloudAdmin, "://") {
+			given = strings.TrimPrefix(given, "http://")
+		}
+
+		return nil, command.Invalid("--cloud-admin "+given, "expected https://HOST:PORT or http://HOST:PORT")
 	}
 
 	name := f.commandTopic

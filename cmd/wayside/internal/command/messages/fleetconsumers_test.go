@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/edge"
 	"wayside/uplink/api"
 )
@@ -113,4 +115,17 @@ func TestFleetOutlastsShortReconnectsAndFailedChecks(t *testing.T) {
 		connected = true
 		wantAfter(consumerCheckInterval, "after the gateway's return", api.HealthOK)
 	})
+}
+
+func TestFleetQuotesAnInvalidAdminURLAsItWasGiven(t *testing.T) {
+	for given, want := range map[string]string{
+		"pulsar:8080":                   "--cloud-admin pulsar:8080:",
+		"ops:secret@pulsar:8080":        "--cloud-admin pulsar:8080:",
+		"pulsar://ops:secret@host:6650": "--cloud-admin pulsar://host:6650:",
+	} {
+		_, err := (&fleetFlags{cloudAdmin: given}).newConsumerChecks(&command.Env{}, edge.TopicName{})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", given, err, want)
+		}
+	}
 }
