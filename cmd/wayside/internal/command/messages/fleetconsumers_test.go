@@ -67,6 +67,12 @@ func TestFleetTableShowsOnlyAGatewayThatShouldHaveAConsumerAsOffline(t *testing.
 		checks.check(t.Context())
 		report := f.reportOnce(t.Context(), checks)
 
+		var table strings.Builder
+		report.print(&table)
+		if !strings.Contains(table.String(), "2 gateways cannot be shown as offline") {
+			t.Errorf("the table does not count the gateways that are not covered:\n%s", &table)
+		}
+
 		want := []string{"cut", "cut-without-clock", "cut-yesterday"}
 		if got := offlineGateways(report); !slices.Equal(got, want) || report.Unhealthy != len(want) {
 			t.Errorf("%q are offline and %d unhealthy, want %q", got, report.Unhealthy, want)

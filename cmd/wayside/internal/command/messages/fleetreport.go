@@ -574,4 +574,19 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	}
 
 	fmt.Fprintln(w, strings.Join(append([]string{summary}, r.differences...), "\n"))
+
+	if n := r.countUnchecked(); n > 0 {
+		fmt.Fprintf(w, "%s cannot be shown as offline; see wayside fleet --help\n", units.Count(n, "gateway"))
+	}
+}
+
+// countUnchecked returns the number of running gateways that a working --cloud-admin does not cover.
+func (r *fleetReport) countUnchecked() (n int) {
+	for _, d := range r.Devices {
+		if r.OfflineChecked && !d.checked && !d.Record.Stopped {
+			n++
+		}
+	}
+
+	return n
 }
