@@ -270,7 +270,7 @@ var (
 	}
 	otherCommands = regexp.MustCompile(
 		`^(backup|clock|completion|demo|fleet|init|kafka|outage-test|produce|reload|restore|serve|store|token|trace|version)\b|` +
-			` (acknowledge|add|create|default|delete|disconnect|drop|forget|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
+			` (acknowledge|add|apply|create|default|delete|disconnect|drop|forget|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
 )
 
 func (s *quietSite) runReadOnlyCommands() {
