@@ -1,5 +1,5 @@
 # The configuration of `make run`: small limits and loopback only. scripts/dev/playground overrides the addresses, and
-# the uplink's URL and route.
+# the uplink's URL and target topic. The route is that of the README.
 
 edge:
   id: playground
@@ -16,7 +16,7 @@ listen:
 uplink:
   url: pulsar://127.0.0.1:7650
   routes:
-    # This includes the topic mqtt, which stores the messages of MQTT clients.
-    - from: public/default/*
-      to: public/default/{edge}-{topic}
-      compression: zstd
+    - mqtt: "home/#"
+      to: acme/plant/readings   # one cloud topic for all gateways
+      compression: zstd         # compresses each batch
+      linger: 5s                # readings wait this long to share a batch, which saves traffic

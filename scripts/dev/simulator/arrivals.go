@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
 // arrivals counts the sensors' messages in the cloud, through a connection that bypasses the link.
@@ -23,19 +24,24 @@ type arrivals struct {
 // countArrivals subscribes in the cloud. The subscription is durable, so that the cloud keeps the messages even
 // without a retention policy. close deletes it.
 func countArrivals(o options) (*arrivals, error) {
-	options := pulsar.ClientOptions{URL: o.cloud, TLSTrustCertsFilePath: o.cas, TLSValidateHostname: true}
+	options := pulsar.ClientOptions{
+		URL:                   o.cloud,
+		TLSTrustCertsFilePath: o.cas,
+		TLSValidateHostname:   true,
+		OperationTimeout:      timeout / 3,
+		Logger:                log.DefaultNopLogger(),
+	}
 	if o.token != "" {
 		options.Authentication = pulsar.NewAuthenticationTokenFromFile(o.token)
 	}
 
-	client, err := newClient(options)
+	client, err := pulsar.NewClient(options)
 	if err != nil {
 		return nil, err
 	}
 
-	prefix := o.namespace + "/playground-"
 	consumer, err := client.Subscribe(pulsar.ConsumerOptions{
-		Topics: []string{prefix + "mqtt", prefix + pulsarTopic}, SubscriptionName: "playground", Type: pulsar.Failover,
+		Topic: o.topic, SubscriptionName: "playground", Type: pulsar.Failover,
 	})
 	if err != nil {
 		return nil, err

@@ -10,26 +10,23 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
-
-	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
 const (
 	// stateDir holds the logs and the data of the simulated cloud.
 	stateDir = "data/playground"
 	// Without a terminal, the link is cut outageStart seconds after the start, and restored after outageEnd.
-	outageStart, outageEnd = 5, 15
+	outageStart, outageEnd = 10, 25
 	// timeout bounds the start of a broker, a request to the cloud, and the last drain.
 	timeout = 30 * time.Second
 )
 
 // options are the flags. Addresses are HOST:PORT.
 type options struct {
-	listen, mqtt, admin          string
-	standIn, standInAdmin        string // empty with a real cloud
-	cloud, namespace, token, cas string
-	hints                        string
+	listen, mqtt, admin      string
+	standIn, standInAdmin    string // empty with a real cloud
+	cloud, topic, token, cas string
+	hints                    string
 }
 
 func main() {
@@ -40,7 +37,7 @@ func main() {
 	flag.StringVar(&o.standIn, "stand-in", "", "start a stand-in for the cloud at this address")
 	flag.StringVar(&o.standInAdmin, "stand-in-admin", "", "the stand-in's admin address")
 	flag.StringVar(&o.cloud, "cloud", "", "the cloud's service URL")
-	flag.StringVar(&o.namespace, "namespace", "public/default", "the namespace in the cloud")
+	flag.StringVar(&o.topic, "topic", "", "the topic in the cloud that gets the readings")
 	flag.StringVar(&o.token, "token-file", "", "the file with the token for the cloud")
 	flag.StringVar(&o.cas, "ca-file", "", "the file with the CAs of the cloud")
 	flag.StringVar(&o.hints, "hints", "", "text to print once everything runs")
@@ -82,8 +79,8 @@ func run(ctx context.Context, o options) error {
 	cloud, err := countArrivals(o)
 	if err != nil {
 		return fmt.Errorf(
-			"cannot read the namespace %s at %s: %w\nCheck CLOUD, CLOUD_NAMESPACE, CLOUD_TOKEN_FILE and CLOUD_CA_FILE",
-			o.namespace, o.cloud, err)
+			"cannot read the topic %s at %s: %w\nCheck CLOUD, CLOUD_NAMESPACE, CLOUD_TOKEN_FILE and CLOUD_CA_FILE",
+			o.topic, o.cloud, err)
 	}
 	defer cloud.close()
 
@@ -97,16 +94,13 @@ func run(ctx context.Context, o options) error {
 		"--listen", o.listen, "--mqtt", o.mqtt,
 		"--set", "uplink.url="+o.cloud, "--set", "uplink.proxy.url=http://"+link.listener.Addr().String(),
 		"--set", "uplink.auth.token_file="+o.token, "--set", "uplink.tls.ca_file="+o.cas,
-		"--set", `uplink.routes=[{from: "public/default/*", to: "`+o.namespace+`/{edge}-{topic}", compression: zstd}]`)
+		"--set", `uplink.routes=[{mqtt: "home/#", to: "`+o.topic+`", compression: zstd, linger: 5s}]`)
 	if err != nil {
 		return err
 	}
 	defer stop()
 
-	sensors, err := startSensors(o, cloud.run, fail)
-	if err != nil {
-		return err
-	}
+	sensors := startSensors(o.mqtt, cloud.run, fail)
 
 	fmt.Println(o.hints)
 	s := site{admin: o.admin, sensors: sensors, link: link, cloud: cloud, console: openConsole()}
@@ -212,10 +206,4 @@ func (s *site) finish() error {
 	}
 
 	return nil
-}
-
-func newClient(o pulsar.ClientOptions) (pulsar.Client, error) {
-	o.Logger = log.DefaultNopLogger()
-	o.OperationTimeout = timeout / 3
-	return pulsar.NewClient(o)
 }

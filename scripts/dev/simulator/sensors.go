@@ -15,12 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/apache/pulsar-client-go/pulsar"
 )
-
-// pulsarTopic is the topic of the sensors that use a Pulsar client.
-const pulsarTopic = "temperature"
 
 // reading is the payload of a message. Number counts the readings of one sensor in one run, from 1.
 type reading struct {
@@ -29,32 +24,14 @@ type reading struct {
 	Run    int     `json:"run"`
 }
 
-// sendFunc publishes a message and waits for its acknowledgement.
-type sendFunc func(payload []byte) error
-
 // sensors are simulated devices that each publish a reading per second.
 type sensors struct {
 	published atomic.Int64 // acknowledged by the broker
 	stop      func()       // waits for the sends in progress
 }
 
-// startSensors connects the sensors. A name with a slash is an MQTT topic, and any other a key in pulsarTopic.
-// A sensor that cannot publish calls fail.
-func startSensors(o options, run int, fail func(error)) (*sensors, error) {
-	client, err := newClient(pulsar.ClientOptions{URL: "pulsar://" + o.listen})
-	if err != nil {
-		return nil, err
-	}
-
-	producer, err := client.CreateProducer(pulsar.ProducerOptions{
-		Topic:           pulsarTopic,
-		DisableBatching: true,
-		SendTimeout:     timeout / 3,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("cannot publish to %s: %w", pulsarTopic, err)
-	}
-
+// startSensors starts sensors that publish to the MQTT broker at address. A sensor that cannot publish calls fail.
+func startSensors(address string, run int, fail func(error)) *sensors {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	s := &sensors{stop: func() { cancel(); running.Wait() }}
@@ -65,35 +42,27 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 		"home/bedroom/humidity":    48,
 		"home/boiler/temperature":  62,
 		"home/boiler/pressure":     1.6,
-		"garden/soil/moisture":     34,
-		"garden/pump/power":        410,
-		"freezer":                  -18,
-		"greenhouse":               26,
+		"home/garden/moisture":     34,
+		"home/pump/power":          410,
+		"home/freezer/temperature": -18,
+		"home/attic/temperature":   26,
 	} {
 		running.Go(func() {
-			send := func(payload []byte) error {
-				_, err := producer.Send(context.Background(), &pulsar.ProducerMessage{Key: name, Payload: payload})
-				return err
-			}
-			if strings.Contains(name, "/") {
-				device := mqttDevice{address: o.mqtt, topic: name}
-				defer device.close()
+			device := &mqttDevice{address: address, topic: name}
+			defer device.close()
 
-				send = device.send
-			}
-
-			if err := s.simulate(ctx, mean, run, send); err != nil {
+			if err := s.simulate(ctx, mean, run, device); err != nil {
 				time.Sleep(time.Second) // if the broker has exited, its log is the better explanation
 				fail(fmt.Errorf("the sensor %s cannot publish: %w; see %s", name, err, logFile("broker")))
 			}
 		})
 	}
 
-	return s, nil
+	return s
 }
 
 // simulate publishes values around mean until ctx ends.
-func (s *sensors) simulate(ctx context.Context, mean float64, run int, send sendFunc) error {
+func (s *sensors) simulate(ctx context.Context, mean float64, run int, device *mqttDevice) error {
 	phase := rand.Float64() * 2 * math.Pi
 	delay := rand.N(time.Second)
 	for n := 1; ; n, delay = n+1, time.Second {
@@ -105,7 +74,7 @@ func (s *sensors) simulate(ctx context.Context, mean float64, run int, send send
 
 		value := mean * (1 + 0.1*math.Sin(phase+float64(n)/20) + 0.005*rand.NormFloat64())
 		payload, _ := json.Marshal(reading{math.Round(value*100) / 100, n, run}) // a reading is always encodable
-		if err := send(payload); err != nil {
+		if err := device.send(payload); err != nil {
 			return err
 		}
 

@@ -25,17 +25,18 @@ async function shoot(url, name, last, prepare) {
   await browser.close()
 }
 
-// gateway starts a broker that forwards through a proxy to a second one, and its MQTT sensors.
-async function gateway(from) {
-  const link = await proxy((await serve({})).port)
+// gateway starts a broker that forwards through a proxy to a second one with the README's route, and its MQTT sensors.
+async function gateway() {
+  const link = await proxy((await serve({ topics: { auto_create_namespaces: true } })).port)
   const port = await freePort()
   const broker = await serve({
     edge: { id: 'gateway-7' },
     listen: { mqtt: `127.0.0.1:${port}` },
     storage: { quota: '1GiB' },
-    mqtt: { mappings: [{ filter: 'home/#', topic: 'home' }] },
-    rules: [{ name: 'hourly', from: 'home', to: 'hourly', window: { every: '1h', of: { n: '1' } } }],
-    uplink: { url: link.url, routes: [{ name: 'sensors', from }] },
+    uplink: {
+      url: link.url,
+      routes: [{ mqtt: 'home/#', to: 'acme/plant/readings', compression: 'zstd', linger: '5s' }],
+    },
   })
 
   await mqtt.publish(port, [
@@ -59,8 +60,12 @@ async function gateway(from) {
 
 const pictures = {
   async dashboard() {
-    const { broker, link } = await gateway('*')
-    run('demo', '--url', `pulsar://127.0.0.1:${broker.port}`)
+    const { broker, link, port } = await gateway()
+    for (const room of ['attic', 'bath', 'bedroom', 'cellar', 'garage']) {
+      const reading = () => JSON.stringify({ celsius: Number((19 + Math.random()).toFixed(1)) })
+      setInterval(() => mqtt.publish(port, [[`home/${room}/temperature`, reading()]]), 1000)
+    }
+
     await minutes(1.5)
     link.cut()
     await minutes(2.5)
@@ -75,7 +80,7 @@ const pictures = {
   },
 
   async 'mqtt-topics'() {
-    const { broker, port } = await gateway('home')
+    const { broker, port } = await gateway()
     for (let i = 0; i < 30; i++) {
       await mqtt.publish(
         port,

@@ -15,7 +15,6 @@ import time
 import unittest
 
 TIMEOUT = 90  # seconds
-DRAINED = r"link up +published (\d+) +buffered 0 +arrived \1\b"
 TOTAL = r"Total: ([1-9]\d*) published, \1 arrived in order, 0 missing, 0 duplicates"
 stand_in_only = unittest.skipIf(os.environ.get("CLOUD"), "does not depend on the cloud")
 
@@ -60,6 +59,13 @@ class Playground(unittest.TestCase):
         self.text = self.text[match.end():]
         return match
 
+    def expect_drained(self):
+        """Waits until all that was published so far has arrived. Newer readings always wait for their batch."""
+        published = int(self.expect(r"link up +published (\d+) ")[1])
+        deadline = time.monotonic() + TIMEOUT
+        while int(self.expect(r"link up +published \d+ +buffered \d\d? +arrived (\d+)\D")[1]) < published:
+            self.assertLess(time.monotonic(), deadline, "the backlog does not drain")
+
     def expect_nothing_left(self):
         self.make.wait(TIMEOUT)
         deadline = time.monotonic() + TIMEOUT
@@ -73,10 +79,10 @@ class Playground(unittest.TestCase):
         status = subprocess.run(["bin/wayside", "status"], capture_output=True, text=True)
         self.assertRegex(status.stdout, r"health +healthy")
         os.write(self.fd, b" ")
-        arrived = self.expect(r"link CUT +published \d+ +buffered [2-9]\d +arrived (\d+)\D")[1]
-        self.expect(rf"link CUT +published \d+ +buffered ([4-9]\d|\d\d\d) +arrived {arrived}\D")
+        arrived = self.expect(r"link CUT +published \d+ +buffered ([89]\d|\d\d\d) +arrived (\d+)\D")[2]
+        self.expect(rf"link CUT +published \d+ +buffered (1[4-9]\d|[2-9]\d\d) +arrived {arrived}\D")
         os.write(self.fd, b" ")
-        self.expect(DRAINED)
+        self.expect_drained()
         os.write(self.fd, b" ")
         self.expect(r"link CUT +published \d+ +buffered [1-9]")
         os.write(self.fd, b"\x03\x03")  # Ctrl-C twice, during an outage
@@ -89,10 +95,10 @@ class Playground(unittest.TestCase):
         with socket.create_server(("127.0.0.1", 8080)):
             self.start(terminal=False)
             self.expect(r"stand-in(.|\n)*Port 8080 is in use")
-        self.expect(r"link CUT +published \d+ +buffered [1-9]\d")
+        self.expect(r"link CUT +published \d+ +buffered [1-9]\d\d")
         second = subprocess.run(["make", "run"], capture_output=True, text=True, timeout=TIMEOUT)
         self.assertIn("already running", second.stderr)
-        self.expect(r"link up +published \d+ +buffered \d +arrived")
+        self.expect_drained()
         self.make.terminate()
         self.expect(TOTAL)
         self.expect_nothing_left()
@@ -114,7 +120,7 @@ class Playground(unittest.TestCase):
         self.expect_nothing_left()
         self.start(terminal=True)
         self.expect(r"arrived [1-9]")
-        self.expect(DRAINED)
+        self.expect_drained()
         self.make.terminate()
         self.expect(TOTAL)
         self.expect_nothing_left()

@@ -141,6 +141,10 @@ func TestFleetConfigurationIsTheOneThatDocumentsShow(t *testing.T) {
 		t.Errorf("the README's uplink is not a part of configs/fleet.yaml:\n%s", readme)
 	}
 
+	if !strings.HasSuffix(readRepoFile(t, "configs/playground.yaml"), "  routes:\n"+routes) {
+		t.Errorf("configs/playground.yaml lacks the README's route:\n%s", routes)
+	}
+
 	userData := readRepoFile(t, "configs/user-data")
 	if !strings.Contains(userData, "fleet.yaml /etc/wayside/wayside.d/fleet.yaml") ||
 		strings.Contains(userData, "acme/") {
