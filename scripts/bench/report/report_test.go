@@ -107,3 +107,20 @@ func TestReadmeNamesTheVersionOfEachMosquittoFigure(t *testing.T) {
 		}
 	}
 }
+
+func TestReadmeGivesFiguresInTheUnitsOfAUser(t *testing.T) {
+	readme := generate(t, save(t, Results{
+		"site-cost": {Costs: Costs{
+			"medium-card/wayside":   1096,
+			"medium-card/mosquitto": 4384,
+			"thousand-cpu/wayside":  250,
+		}},
+		"site-recovery": {Costs: Costs{"buffer/wayside": 15.552}},
+	}), "readme")
+
+	for _, want := range []string{"| 20 years | 5.0 years |", "| 25% of a core | not measured |", "| 30 days, on disk |"} {
+		if !strings.Contains(readme, want) {
+			t.Errorf("the table lacks %q:\n%s", want, readme)
+		}
+	}
+}
