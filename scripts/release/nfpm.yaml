@@ -32,5 +32,6 @@ contents:
   - {src: completion.zsh, dst: /usr/share/zsh/vendor-completions/_wayside}
   - {src: completion.fish, dst: /usr/share/fish/vendor_completions.d/wayside.fish}
   - {src: changelog.gz, dst: /usr/share/doc/wayside/changelog.gz}
+  - {src: known-issues.md.gz, dst: /usr/share/doc/wayside/known-issues.md.gz}
   - {src: configs/fleet.yaml, dst: /usr/share/doc/wayside/fleet.yaml}
   - {src: THIRD_PARTY_NOTICES.txt, dst: /usr/share/doc/wayside/THIRD_PARTY_NOTICES.txt}
