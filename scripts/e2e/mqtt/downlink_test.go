@@ -1,8 +1,10 @@
 package mqtt
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,12 +19,57 @@ import (
 // sensorWait is how long an mqtt downlink leaves commands in the cloud after a start.
 const sensorWait = 15 * time.Second
 
+// recordInterval is how often the status record on $SYS/wayside/status is renewed while health does not change.
+const recordInterval = time.Minute
+
 // awaitCommands waits until the first downlink has stored n commands since the start.
 func (s *site) awaitCommands(n int64) {
 	s.t.Helper()
 	harness.Eventually(s.t, "the downlink to store the commands", func() bool {
 		return s.wayside.UplinkStatus().Downlinks[0].Received >= n
 	})
+}
+
+// awaitDeliveredOrDropped waits until the command of each sensor has either arrived or been counted as dropped. It
+// returns the number of dropped commands.
+func (s *site) awaitDeliveredOrDropped(sensors []*connection, payload string) (dropped int) {
+	s.t.Helper()
+
+	var reached []*connection
+	harness.Eventually(s.t, "each command to arrive or to be counted as dropped", func() bool {
+		reached = slices.DeleteFunc(slices.Clone(sensors), func(c *connection) bool { return c.pending() == 0 })
+		dropped = int(s.wayside.MetricSum("wayside_mqtt_dropped_total"))
+
+		return len(reached)+dropped == len(sensors)
+	})
+
+	for _, sensor := range reached {
+		wantPayload(s.t, sensor, payload)
+	}
+
+	return dropped
+}
+
+// awaitUndeliveredInRecord waits until the status record counts n undelivered commands.
+func (s *site) awaitUndeliveredInRecord(n int, limit time.Duration) {
+	s.t.Helper()
+
+	ctx, cancel := context.WithTimeout(s.t.Context(), limit)
+	defer cancel()
+
+	records := s.subscribe("records", "$SYS/wayside/status")
+	var record api.Record
+	harness.Must(s.t, harness.Retry(ctx, func() error {
+		if records.pending() > 0 {
+			harness.Must(s.t, json.Unmarshal(records.take(1)[0].Payload, &record))
+		}
+
+		if record.UndeliveredCommands != int64(n) {
+			return fmt.Errorf("the record counts %d undelivered commands, want %d", record.UndeliveredCommands, n)
+		}
+
+		return nil
+	}))
 }
 
 func cloudCommand(key, payload string, properties map[string]string) *pulsar.ProducerMessage {
@@ -57,13 +104,15 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 	})
 	want(t, "a problem during the wait", s.problem("uplink_stalled").Message+s.problem("uplink_offline").Message, "")
 
-	var connections []*connection
+	// On a busy machine, some plugs subscribe after the wait has ended.
+	var inTime, late []*connection
 	for i := range plugs {
-		connections = append(connections, s.subscribe(fmt.Sprint("plug", i), fmt.Sprint("cmnd/plug", i)))
-	}
-
-	if time.Since(began) >= sensorWait {
-		t.Skip("the machine is too busy to connect the plugs in time")
+		plug := s.subscribe(fmt.Sprint("plug", i), fmt.Sprint("cmnd/plug", i))
+		if time.Since(began) < sensorWait {
+			inTime = append(inTime, plug)
+		} else {
+			late = append(late, plug)
+		}
 	}
 
 	s.awaitCommands(plugs)
@@ -71,9 +120,11 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 		t.Fatalf("the commands have arrived after %v", waited)
 	}
 
-	for _, plug := range connections {
+	for _, plug := range inTime {
 		wantPayload(t, plug, "on")
 	}
+
+	missed := s.awaitDeliveredOrDropped(late, "on")
 
 	absent := s.operator("absent")
 	absent.Persistent = true
@@ -88,14 +139,14 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 		cloudCommand("cmnd/unknown", "on", nil))
 
 	s.wayside.WaitLog("matched no MQTT subscriber", "cmnd/unknown")
-	want(t, "dropped messages", s.wayside.MetricSum("wayside_mqtt_dropped_total"), 1)
+	want(t, "dropped messages", s.wayside.MetricSum("wayside_mqtt_dropped_total"), missed+1)
 
-	records := s.subscribe("records", "$SYS/wayside/status")
-	var record api.Record
-	harness.Eventually(t, "the count in the status record", func() bool {
-		harness.Must(t, json.Unmarshal(records.take(1)[0].Payload, &record))
-		return record.UndeliveredCommands == 1
-	})
+	limit := harness.Timeout
+	if missed > 0 { // health has the problem already, so the new count waits for the next regular record
+		limit += recordInterval
+	}
+
+	s.awaitUndeliveredInRecord(missed+1, limit)
 	want(t, "the severity", s.problem("commands_undelivered").Severity, "info")
 }
 
