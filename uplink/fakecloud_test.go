@@ -567,7 +567,7 @@ func (fc *fakeCloud) notifyLocked() {
 }
 
 // frames waits until a topic holds the given number of messages, and returns its entries.
-func (fc *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
+func (fc *fakeCloud) frames(t testing.TB, topic string, messages int) []fakeEntry {
 	t.Helper()
 	var found []fakeEntry
 	fc.until(t, fmt.Sprintf("%d messages on %s", messages, topic), func() bool {
@@ -600,7 +600,7 @@ func texts(frames []fakeEntry) string {
 }
 
 // until waits for a condition, which it evaluates with fc.mu held.
-func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
+func (fc *fakeCloud) until(t testing.TB, what string, is func() bool) {
 	t.Helper()
 	deadline := time.After(60 * time.Second)
 	for poll := 2 * time.Millisecond; ; poll = min(poll+poll/4, 50*time.Millisecond) {

@@ -385,7 +385,7 @@ func (fx *fixture) entries(topic string) []edge.Entry {
 }
 
 // parseEntry parses a local entry and its metadata.
-func parseEntry(t *testing.T, e *edge.Entry) (wire.Message, *pulsarpb.MessageMetadata) {
+func parseEntry(t testing.TB, e *edge.Entry) (wire.Message, *pulsarpb.MessageMetadata) {
 	t.Helper()
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil {

@@ -32,7 +32,7 @@ import (
 
 // fixture is a broker on an in-memory store, with an uplink to a fakeCloud.
 type fixture struct {
-	t             *testing.T
+	t             testing.TB
 	cloud         *fakeCloud
 	store         *edgetest.MemStore
 	broker        *broker.Broker
@@ -135,7 +135,7 @@ func (fx *fixture) start(o Options) {
 }
 
 // logWriter sends log lines to the test.
-type logWriter struct{ t *testing.T }
+type logWriter struct{ t testing.TB }
 
 func (w logWriter) Write(b []byte) (int, error) {
 	w.t.Logf("%s", b)
@@ -341,7 +341,7 @@ func (fx *fixture) awaitDrained(topic string) TopicStatus {
 // errNotYet makes a polling loop try again.
 var errNotYet = errors.New("not yet")
 
-func mustName(t *testing.T, s string) edge.TopicName {
+func mustName(t testing.TB, s string) edge.TopicName {
 	t.Helper()
 	n, err := edge.ParseTopicName(s)
 	if err != nil {
@@ -379,7 +379,7 @@ type diskFixture struct {
 	log  *slog.Logger
 }
 
-func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
+func newDiskFixture(t testing.TB, dir string, o Options) *diskFixture {
 	fx := &diskFixture{
 		fixture: &fixture{t: t},
 		log:     slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn})),

@@ -42,7 +42,7 @@ import (
 func uniqueName(name string) string { return name + "-" + strconv.FormatInt(time.Now().UnixNano(), 36) }
 
 // client returns a client that connects to the cloud directly, without the proxy.
-func (p *realPulsar) client(t *testing.T) pulsar.Client {
+func (p *realPulsar) client(t testing.TB) pulsar.Client {
 	c, err := quietClient(p.url, true)
 	if err != nil {
 		t.Fatal(err)

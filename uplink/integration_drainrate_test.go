@@ -14,7 +14,7 @@ import (
 )
 
 // backlog returns a paused uplink with a backlog of n messages.
-func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
+func (s sendMode) backlog(t testing.TB, url, topic string, n int) *diskFixture {
 	o := DefaultOptions()
 	o.URL = url
 	o.EdgeID = "rate"
@@ -79,11 +79,11 @@ func repetitions() int {
 	return 3
 }
 
-// TestDrainRateOverLinks measures link utilization and receipt latency during a drain over slow
-// links.
-func TestDrainRateOverLinks(t *testing.T) {
-	cloud := findPulsar(t)
-	warm := sendMode{true, route.CompressionNone, 1}.backlog(t, cloud.url, uniqueName("warm"), 200_000)
+// BenchmarkDrainOverLinks measures link utilization and receipt latency during a drain over slow
+// links. It needs a real Pulsar: run it with "scripts/e2e/uplink/run links".
+func BenchmarkDrainOverLinks(b *testing.B) {
+	cloud := findPulsar(b)
+	warm := sendMode{true, route.CompressionNone, 1}.backlog(b, cloud.url, uniqueName("warm"), 200_000)
 	warm.drain(200_000) // warm up the JVM
 	warm.close()
 
@@ -91,35 +91,41 @@ func TestDrainRateOverLinks(t *testing.T) {
 		{name: "10 Mbit 40 ms", rate: 10_000_000 / 8, delay: 20 * time.Millisecond},
 		{name: "256 kbit 600 ms", rate: 256_000 / 8, delay: 300 * time.Millisecond},
 	} {
-		t.Run(l.name, func(t *testing.T) {
-			t.Parallel()
-			url := l.serve(t, proxyAddresses()[i])
-			for _, s := range []sendMode{
-				{true, route.CompressionNone, 1},
-				{false, route.CompressionNone, 1},
-				{false, route.CompressionZstd, 1},
-				{false, route.CompressionNone, 25},
-			} {
-				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
-				if s.compression != route.CompressionNone {
-					n *= 6
+		url := l.serve(b, proxyAddresses()[i])
+		for _, s := range []sendMode{
+			{singly: true, compression: route.CompressionNone, topics: 1},
+			{compression: route.CompressionNone, topics: 1},
+			{compression: route.CompressionZstd, topics: 1},
+			{compression: route.CompressionNone, topics: 25},
+		} {
+			b.Run(fmt.Sprintf("%s/%v/topics=%d", l.name, s, s.topics), func(b *testing.B) {
+				for b.Loop() {
+					s.measureDrain(b, l, url)
 				}
-
-				for range repetitions() {
-					device := s.backlog(t, url, uniqueName(fmt.Sprint("link", i)), n)
-					rate := device.drain(n / s.topics * s.topics)
-					device.close()
-					share, ages, travel := l.stats()
-					t.Logf(
-						"%-14v %2d topics %5.0f msg/s, utilization %.3f; receipt latency p50 %v, p99 %v, max %v (%v on the link alone); 200 KB take %v",
-						s, s.topics, rate, share,
-						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond),
-						ages[len(ages)-1].Round(time.Millisecond),
-						travel.Round(time.Millisecond), l.transferTime(200_000))
-				}
-			}
-		})
+			})
+		}
 	}
+}
+
+// measureDrain drains one backlog over the link l, which listens at url, and reports the metrics.
+func (s sendMode) measureDrain(b *testing.B, l *slowLink, url string) {
+	n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
+	if s.compression != route.CompressionNone {
+		n *= 6
+	}
+
+	gateway := s.backlog(b, url, uniqueName("link"), n)
+	rate := gateway.drain(n / s.topics * s.topics)
+	gateway.close()
+
+	utilization, latencies, linkLatency := l.stats()
+	b.ReportMetric(0, "ns/op") // omit it, because it includes publishing the backlog
+	b.ReportMetric(rate, "msg/s")
+	b.ReportMetric(utilization, "utilization")
+	b.ReportMetric(latencies[len(latencies)/2].Seconds(), "receipt-p50-sec")
+	b.ReportMetric(latencies[len(latencies)*99/100].Seconds(), "receipt-p99-sec")
+	b.ReportMetric(latencies[len(latencies)-1].Seconds(), "receipt-max-sec")
+	b.ReportMetric(linkLatency.Seconds(), "link-max-sec")
 }
 
 // TestDrainRateOfFiveHundredTopics measures the time to drain many topics while the cloud refuses

@@ -50,7 +50,7 @@ const edgeListener = "edge"
 
 // findPulsar starts a proxy on the address that the cloud advertises. On any other address, the
 // first lookup would bypass it.
-func findPulsar(t *testing.T) *realPulsar {
+func findPulsar(t testing.TB) *realPulsar {
 	service := os.Getenv("WAYSIDE_PULSAR")
 	address := os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {

@@ -389,7 +389,7 @@ func subscribeTopics(t *testing.T, c pulsar.Client, topics ...string) {
 }
 
 // readAll reads a cloud topic from the beginning to its current end.
-func readAll(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message) {
+func readAll(t testing.TB, c pulsar.Client, topic string) (all []pulsar.Message) {
 	t.Helper()
 	r, err := c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 	if err != nil {

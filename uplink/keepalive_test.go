@@ -55,7 +55,7 @@ func (fc *fakeCloud) received(kind pulsarpb.BaseCommand_Type) (n int) {
 }
 
 // awaitMore waits until the cloud has received n more commands of a type.
-func (fc *fakeCloud) awaitMore(t *testing.T, kind pulsarpb.BaseCommand_Type, n int) {
+func (fc *fakeCloud) awaitMore(t testing.TB, kind pulsarpb.BaseCommand_Type, n int) {
 	t.Helper()
 	want := fc.received(kind) + n
 	fc.until(t, "more of "+kind.String(), func() bool { return fc.requests[kind] >= want })

@@ -141,7 +141,7 @@ func (l *slowLink) relay(from, to net.Conn, d wiretest.Direction) {
 }
 
 // serve runs the link between the addresses TARGET=LISTEN until the test ends.
-func (l *slowLink) serve(t *testing.T, addresses string) (url string) {
+func (l *slowLink) serve(t testing.TB, addresses string) (url string) {
 	target, listen, _ := strings.Cut(addresses, "=")
 	listener, err := net.Listen("tcp", listen)
 	if err != nil {
