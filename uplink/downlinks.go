@@ -61,7 +61,8 @@ func (u *Uplink) Subscribed() (topics []string) {
 		isShared := !strings.Contains(w.rule.From, "{edge}")
 		hasDefaultName := w.rule.Subscription == api.DownlinkSubscription(u.opts.EdgeID)
 		state := w.Status().State
-		if isShared && hasDefaultName && state != api.Refused && state != api.Waiting {
+		isBlocked := state == api.Refused || state == api.Waiting
+		if isShared && hasDefaultName && !isBlocked {
 			topics = append(topics, api.SubscribedName(w.rule.Source))
 		}
 	}

@@ -229,7 +229,8 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 // addsTo reports whether the entries at path are added to those of an earlier file, instead of replacing them.
 func (d *decoder) addsTo(path string) bool {
 	_, isSet := d.origins[path]
-	return d.isFile && isSet && (path == "namespaces" || slices.Contains(joinedLists, path))
+	isJoined := path == "namespaces" || slices.Contains(joinedLists, path)
+	return d.isFile && isSet && isJoined
 }
 
 // isBelow reports whether path leads into the list, map or group at parent.

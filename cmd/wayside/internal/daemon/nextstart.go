@@ -105,7 +105,7 @@ func (s *server) problemInFiles(err error) []problem {
 	files := append([]string{s.Input.File}, dropIns...)
 	named := slices.DeleteFunc(files, func(file string) bool { return !strings.Contains(message, file) })
 
-	return []problem{{cmp.Or(strings.Join(named, ", "), s.Source()), message, true}}
+	return []problem{{key: cmp.Or(strings.Join(named, ", "), s.Source()), message: message, fatal: true}}
 }
 
 func (s *server) usesCredentialFile(f *creds.ReloadingFile) bool {

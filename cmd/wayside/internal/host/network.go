@@ -118,6 +118,9 @@ func Networks() (networks []*net.IPNet) {
 // IsNameOrAddress reports whether s is an IP address or a DNS name.
 func IsNameOrAddress(s string) bool {
 	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
-	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
-	return net.ParseIP(s) != nil || (isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != "")
+	hasValidLabels, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
+	isNumeric := strings.Trim(s, "0123456789.") == ""
+	isName := hasValidLabels && len(s) <= 253 && !isNumeric
+
+	return isName || net.ParseIP(s) != nil
 }

@@ -47,7 +47,7 @@ func (f *fleetFlags) newConsumerChecks(env *command.Env, status edge.TopicName) 
 	}
 
 	client := adminclient.New(f.cloudAdmin, env.Credentials)
-	if u, err := url.Parse(f.cloudAdmin); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
+	if !isHTTPURL(f.cloudAdmin) {
 		given := client.URL // without a password
 		if !strings.Contains(f.cloudAdmin, "://") {
 			given = strings.TrimPrefix(given, "http://")
@@ -71,6 +71,16 @@ func (f *fleetFlags) newConsumerChecks(env *command.Env, status edge.TopicName) 
 		fetch: func(ctx context.Context) (map[string]bool, error) { return client.ConnectedSubscriptions(ctx, topic) },
 		note:  env.Note,
 	}, nil
+}
+
+// isHTTPURL reports whether text is an http or https URL with a host.
+func isHTTPURL(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil {
+		return false
+	}
+
+	return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
 // run checks regularly until ctx ends.
