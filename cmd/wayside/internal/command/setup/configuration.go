@@ -243,7 +243,7 @@ func (o *options) uplinkSection() string {
 
 	route := `from: "*", to: "acme/plant/{edge}-{topic}"`
 	if o.serves("mqtt") {
-		route = `mqtt: "tele/#", to: "acme/plant/{edge}"`
+		route = `mqtt: "home/#", to: acme/plant/readings`
 	}
 
 	route = "- {" + route + ", compression: zstd, linger: 5s}\n"
@@ -257,7 +257,7 @@ func (o *options) uplinkSection() string {
 	return text + "    # " + route
 }
 
-const routesComment = `  # One line for each route. acme/plant is a namespace in the cloud, and {edge} is this gateway's name.
+const routesComment = `  # One line for each route. acme/plant is a namespace in the cloud; {edge} is this gateway's name.
   # With linger, readings wait that long to share a compressed batch, which saves traffic. Give alarms a route with
   # priority: high and no linger. Leave out compression if Pulsar 4.0 must compact the cloud topic.
 `
