@@ -16,7 +16,7 @@ const (
 	// stateDir holds the logs and the data of the simulated cloud.
 	stateDir = "data/playground"
 	// Without a terminal, the link is cut outageStart seconds after the start, and restored after outageEnd.
-	outageStart, outageEnd = 10, 25
+	outageStart, outageEnd = 10, 30
 	// timeout bounds the start of a broker, a request to the cloud, and the last drain.
 	timeout = 30 * time.Second
 )

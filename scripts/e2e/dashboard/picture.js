@@ -72,7 +72,7 @@ const pictures = {
 
     // The limit stands for a slow link, and makes the drain last long enough to be seen.
     const { backlogBytes } = await broker.uplink()
-    await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round((3 * backlogBytes) / 150) })
+    await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round((7 * backlogBytes) / 150) })
     await link.restore()
     await broker.request('POST', 'wayside/uplink/retry', {})
     await minutes(3)

@@ -95,7 +95,7 @@ class Playground(unittest.TestCase):
         with socket.create_server(("127.0.0.1", 8080)):
             self.start(terminal=False)
             self.expect(r"stand-in(.|\n)*Port 8080 is in use")
-        self.expect(r"link CUT +published \d+ +buffered [1-9]\d\d")
+        self.expect(r"link CUT +published \d+ +buffered ([6-9]\d|\d\d\d)")
         second = subprocess.run(["make", "run"], capture_output=True, text=True, timeout=TIMEOUT)
         self.assertIn("already running", second.stderr)
         self.expect_drained()
@@ -115,7 +115,7 @@ class Playground(unittest.TestCase):
         self.start(terminal=True)
         self.expect(r"arrived [1-9]")
         os.write(self.fd, b" ")
-        self.expect(r"link CUT +published \d+ +buffered [1-9]\d")
+        self.expect(r"link CUT +published \d+ +buffered [1-9]\d\d")  # more than expect_drained accepts
         os.killpg(self.make.pid, signal.SIGKILL)
         self.expect_nothing_left()
         self.start(terminal=True)

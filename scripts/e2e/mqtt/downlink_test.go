@@ -125,6 +125,7 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 	}
 
 	missed := s.awaitDeliveredOrDropped(late, "on")
+	t.Logf("%d plugs subscribed in time, and %d of the others missed their command", len(inTime), missed)
 
 	absent := s.operator("absent")
 	absent.Persistent = true
