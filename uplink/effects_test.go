@@ -188,7 +188,7 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 		o := fx.up.opts
 		o.Routes = []Route{{From: "good"}}
 		got, err := Effects(fx.context(), fx.broker, o)
-		if err != nil || len(got) == 0 || !strings.HasPrefix(got[0], "route good continues") {
+		if err != nil || len(got) == 0 || !strings.HasPrefix(got[0], "route good takes over") {
 			t.Errorf("%v: got %q, %v; want the effect on the other topic", cause, got, err)
 		}
 	}
