@@ -39,16 +39,12 @@ async function gateway() {
     },
   })
 
-  await mqtt.publish(port, [
-    ['home/boiler/mode', 'eco', true],
-    ['zigbee2mqtt/bridge/state', '{"state":"online"}', true],
-  ])
+  await mqtt.publish(port, [['home/boiler/mode', 'eco', true]])
 
   const sensors = [
     [5, 'home/boiler/temperature', '61.5'],
     [10, 'home/boiler/pressure', '1.8'],
     [15, 'home/kitchen/temperature', '21.3'],
-    [2, 'zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}'],
   ]
 
   for (const [seconds, ...message] of sensors) {
@@ -61,7 +57,7 @@ async function gateway() {
 const pictures = {
   async dashboard() {
     const { broker, link, port } = await gateway()
-    for (const room of ['attic', 'bath', 'bedroom', 'cellar', 'garage']) {
+    for (const room of ['attic', 'bath', 'bedroom', 'cellar', 'garage', 'office']) {
       const reading = () => JSON.stringify({ celsius: Number((19 + Math.random()).toFixed(1)) })
       setInterval(() => mqtt.publish(port, [[`home/${room}/temperature`, reading()]]), 1000)
     }
@@ -81,6 +77,12 @@ const pictures = {
 
   async 'mqtt-topics'() {
     const { broker, port } = await gateway()
+
+    // The route does not select these topics.
+    const washer = ['zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}']
+    await mqtt.publish(port, [['zigbee2mqtt/bridge/state', '{"state":"online"}', true]])
+    setInterval(() => mqtt.publish(port, [washer]), 2000)
+
     for (let i = 0; i < 30; i++) {
       await mqtt.publish(
         port,
