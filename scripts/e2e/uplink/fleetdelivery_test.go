@@ -55,8 +55,9 @@ func (f *monitoredFleet) checkDelivery() {
 	f.prometheus.Await(`wayside_fleet_gateway_forwarded_messages{gateway="alarms"} == 1`)
 	f.prometheus.Await(`count(wayside_fleet_gateway_forwarded_messages{gateway=~"mistyped|paused"} > 0) == 2`)
 
-	narrowed.edit("tele/#", "tele/boiler/#", harness.ExitOK)
-	mistyped.edit("tele/#", "tele/+/sensor", harness.ExitOK)
+	// Both edits leave the freezer without a route.
+	narrowed.edit("tele/#", "tele/boiler/#", harness.ExitFailed)
+	mistyped.edit("tele/#", "tele/+/sensor", harness.ExitFailed)
 	rejected.edit("linger:", "lingre:", exitUsage)
 	paused.run(harness.ExitOK, "uplink", "pause", "tele/#")
 
