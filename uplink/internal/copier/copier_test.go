@@ -251,6 +251,10 @@ func TestOnlyTheNormalQueueLetsCopiesLinger(t *testing.T) {
 		fx.send("a", "alarm")
 		wantPending(priority.High, 0, "after an alarm")
 
+		// The first copy may have missed the alarm's commit. Saving its cursor later would commit the next copy too.
+		time.Sleep(fx.linger)
+		wantPending(priority.Normal, 0, "after the first linger time")
+
 		fx.send("a")
 		wantPending(priority.Normal, 1, "during the linger time")
 		time.Sleep(fx.linger)
