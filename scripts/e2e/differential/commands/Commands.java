@@ -69,7 +69,8 @@ public final class Commands {
                 .toArray(String[]::new)) ? 0 : 1;
             case "client" -> code = client.run(args);
             case "transaction" -> begin(args[0]);
-            default -> throw new IllegalArgumentException("neither admin, client nor transaction: " + line);
+            case "producers" -> useTenProducerNames(args[0]);
+            default -> throw new IllegalArgumentException("unknown command: " + line);
         }
         System.out.flush();
         System.err.flush();
@@ -90,6 +91,15 @@ public final class Commands {
         Transaction open = c.newTransaction().withTransactionTimeout(5, TimeUnit.MINUTES).build().get(20, TimeUnit.SECONDS);
         try (Producer<byte[]> p = c.newProducer().topic(topic).sendTimeout(0, TimeUnit.SECONDS).create()) {
             p.newMessage(open).value(new byte[1]).send();
+        }
+    }
+
+    /** Opens and closes ten producers, so that the counter in the broker's later producer names has two digits. */
+    private void useTenProducerNames(String topic) throws Exception {
+        try (PulsarClient c = PulsarClient.builder().serviceUrl("pulsar://" + broker).build()) {
+            for (int i = 0; i < 10; i++) {
+                c.newProducer().topic(topic).create().close();
+            }
         }
     }
 
