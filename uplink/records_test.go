@@ -97,11 +97,12 @@ func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
 		from, to int // records in an hour
 	}{
 		"health": {func(second int) { fx.up.Records().SetHealth(time.Duration(second).String()) }, 8, 13},
+		// The first record, four for reconnects, and a regular one after each of those if its jitter is negative.
 		"link": {func(second int) {
 			if fx.up.pool.Breaker.OnConnected(); second%10 < 5 {
 				fx.up.pool.Breaker.OnFailure(time.Now(), time.Now(), false, "cut")
 			}
-		}, 4, 8},
+		}, 4, 9},
 	} {
 		r := recordRun{RecordSender: fx.up.Records()}
 		sent := 0
