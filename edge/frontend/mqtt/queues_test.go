@@ -328,7 +328,7 @@ func TestCompactionOfSeveralQueuesTakesLittleSpaceOnAShortDisk(t *testing.T) {
 	s.receiveOnly(s.resume(s.persistent("delivered")), delivered...)
 	_, before := b.queueLogs()
 	disk.short.Store(true)
-	s.queue("e", 1)
+	s.leave("e", 1, s.topic("e")) // an idle server does not compact, and a new message could displace an old one
 	b.eventually("the compaction", func() bool {
 		_, stored := b.queueLogs()
 		s.require(disk.peak.Load() < before+2<<20, "the compaction grew the log from %d to %d bytes",
