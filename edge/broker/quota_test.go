@@ -202,6 +202,9 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	const n = 3_000
 	used := func() (sum int64) {
+		// The cache keeps the last batch until a second maintenance, which the broker may also run by itself.
+		k.Broker.RunMaintenance(0)
+
 		for _, s := range []memory.Pool{
 			memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache,
 		} {
