@@ -324,11 +324,17 @@ func TestCompactionOfSeveralQueuesTakesLittleSpaceOnAShortDisk(t *testing.T) {
 		want[name] = s.queue(name, 75)
 	}
 
+	last := s.queue("last", 1)
 	delivered := s.queue("delivered", 125)
+	b.eventually("the messages to be queued", func() bool { return b.server.Stats().QueuedMessages == 4*75+1+125 })
 	s.receiveOnly(s.resume(s.persistent("delivered")), delivered...)
 	_, before := b.queueLogs()
 	disk.short.Store(true)
-	s.leave("e", 1, s.topic("e")) // an idle server does not compact, and a new message could displace an old one
+	n := disk.measurements.Load()
+	b.eventually("maintenance", func() bool { return disk.measurements.Load() >= n+2 })
+
+	// An idle server does not compact. A delivery ends that, whereas a new message could displace an old one.
+	s.receiveOnly(s.resume(s.persistent("last")), last...)
 	b.eventually("the compaction", func() bool {
 		_, stored := b.queueLogs()
 		s.require(disk.peak.Load() < before+2<<20, "the compaction grew the log from %d to %d bytes",
