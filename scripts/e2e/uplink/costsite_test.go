@@ -52,7 +52,8 @@ type costSite struct {
 
 // startCostSite returns when the site is connected to its cloud. On a card, its store has then been aged.
 func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *costSite {
-	if row.sqlite && os.Getenv(sqlitePluginVariable) == "" {
+	needsPlugin := row.sqlite && broker == "mosquitto"
+	if needsPlugin && os.Getenv(sqlitePluginVariable) == "" {
 		t.Skipf("%s does not name the SQLite persistence plugin of Mosquitto 2.1", sqlitePluginVariable)
 	}
 
