@@ -34,7 +34,8 @@ const (
 	// ID and time of each boot. Those boots count as verified.
 	verificationMarker = -1
 
-	// stepTolerance is the largest change of the wall clock, in ms, that is not reported as a step.
+	// stepTolerance is the largest change of the wall clock, in ms, that is not reported as a step, and that changes
+	// neither the time of a boot nor that of an entry.
 	stepTolerance = 2_000
 	// behindTolerance is how far, in ms, the clock may be behind the last known time. Saving the
 	// time and restoring the clock at boot are both inexact.
@@ -75,7 +76,8 @@ type Monitor struct {
 	mu          sync.Mutex
 	boots       []bootRecord  // earlier boots, oldest first
 	lastKnown   int64         // latest trusted time, in Unix ms
-	bootTime    int64         // wall clock minus uptime at the last check, in Unix ms
+	offset      int64         // wall clock minus uptime at the last check, in Unix ms
+	bootTime    int64         // the time of this boot, in Unix ms; it follows offset only by steps
 	settledAt   time.Duration // uptime before which the clock is untrusted
 	steppedBack bool          // accept the clock once it has settled, even if it is before lastKnown
 	savedAt     time.Duration // uptime at the last save; 0 if a save is due
@@ -100,10 +102,12 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 
 	synchronized := m.synchronized()
 	wall, up := m.read()
-	m.bootTime = wall - up.Milliseconds()
+	m.offset = wall - up.Milliseconds()
+	m.bootTime = m.offset
 	if state != nil && !m.decode(state) {
 		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "bytes", len(state))
 		m.lastKnown = 0
+		m.bootTime = m.offset
 		m.boots = nil
 		m.ntp = verification{}
 	}
@@ -141,9 +145,14 @@ func (m *Monitor) Check() {
 	synchronized := m.synchronized()
 	m.mu.Lock()
 	wall, up := m.read()
-	step := wall - up.Milliseconds() - m.bootTime
-	m.bootTime += step
-	stepped := step > stepTolerance || step < -stepTolerance
+	step := wall - up.Milliseconds() - m.offset
+	m.offset += step
+	if isStep(m.offset - m.bootTime) {
+		m.bootTime = m.offset
+		m.savedAt = 0
+	}
+
+	stepped := isStep(step)
 	if stepped {
 		m.status.Steps++
 		m.status.LastStep = milliseconds(step)
@@ -224,7 +233,7 @@ func (m *Monitor) Snapshot() Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	step := wall - up.Milliseconds() - m.bootTime
+	step := wall - up.Milliseconds() - m.offset
 
 	return Snapshot{
 		Wall: wall, uptime: up.Milliseconds(), boot: m.cfg.Boot, floor: m.cfg.EarliestTime.UnixMilli(),
@@ -262,6 +271,9 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 
 func milliseconds(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
+// isStep reports whether a change of the wall clock, in ms, exceeds stepTolerance.
+func isStep(change int64) bool { return max(change, -change) > stepTolerance }
+
 // isLargeStep reports whether a change of the wall clock, in ms, exceeds behindTolerance.
 func isLargeStep(step int64) bool { return max(step, -step) > behindTolerance }
 
@@ -298,7 +310,7 @@ func appendFlag(b []byte, flag bool) []byte {
 	return binary.AppendVarint(b, 0)
 }
 
-// decode is the inverse of encodeLocked. It reports whether b is valid. m.bootTime must be set.
+// decode is the inverse of encodeLocked. It reports whether b is valid. m.offset must be set.
 func (m *Monitor) decode(b []byte) bool {
 	var countedAt time.Duration
 
@@ -315,11 +327,15 @@ func (m *Monitor) decode(b []byte) bool {
 	for len(d.Rest) > 0 && len(m.boots) < maxBoots && !d.Failed() {
 		rec := bootRecord{boot: d.Fixed64(), time: d.Int()}
 		rec.verified = !hasVerification || d.Int() != 0
-		if rec.boot == m.cfg.Boot { // the current boot's time is recomputed
-			m.ntp.verified = rec.verified && !isLargeStep(m.bootTime-rec.time)
-			m.ntp.countedAt = countedAt
-		} else {
+		if rec.boot != m.cfg.Boot {
 			m.boots = append(m.boots, rec)
+			continue
+		}
+
+		m.ntp.verified = rec.verified && !isLargeStep(m.offset-rec.time)
+		m.ntp.countedAt = countedAt
+		if !isStep(m.offset - rec.time) {
+			m.bootTime = rec.time
 		}
 	}
 
@@ -334,8 +350,9 @@ func (m *Monitor) Stamp(meta *edge.EntryMetadata) {
 	meta.Boot = m.cfg.Boot
 }
 
-// ReceivedAt returns the receive time of an entry in Unix ms, corrected by the known time of its
-// boot. It does not read the clock.
+// ReceivedAt returns the receive time of an entry in Unix ms. That is the stamped time, unless the known time of the
+// entry's boot corrects it by more than two seconds. The result changes only if the wall clock has moved by that much
+// during that boot, so a message that is forwarded twice has one time. It does not read the clock.
 func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -348,7 +365,7 @@ func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 		return meta.ReceiveTime
 	}
 
-	return m.bootTime + meta.ReceiveMono
+	return receiveTime(m.bootTime, meta)
 }
 
 // Trust declares the wall clock correct. An operator needs it when a clock that was ahead was

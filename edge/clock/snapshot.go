@@ -51,9 +51,18 @@ func correctedReceiveTime(earlier []bootRecord, meta *edge.EntryMetadata) int64 
 	if meta.Boot != 0 && meta.ReceiveMono > 0 {
 		for i := len(earlier) - 1; i >= 0; i-- {
 			if earlier[i].boot == meta.Boot {
-				return earlier[i].time + meta.ReceiveMono
+				return receiveTime(earlier[i].time, meta)
 			}
 		}
+	}
+
+	return meta.ReceiveTime
+}
+
+// receiveTime returns the receive time of an entry whose boot began at bootTime. Both are in Unix ms.
+func receiveTime(bootTime int64, meta *edge.EntryMetadata) int64 {
+	if corrected := bootTime + meta.ReceiveMono; isStep(corrected - meta.ReceiveTime) {
+		return corrected
 	}
 
 	return meta.ReceiveTime

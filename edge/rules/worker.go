@@ -454,10 +454,6 @@ func (w *worker) arrival(meta *edge.EntryMetadata) int64 {
 	correction := w.m.broker.Clock().ReceivedAt(meta) - meta.ReceiveTime
 	if change := correction - w.sink.Correction; max(change, -change) > clockTolerance && !w.engine.Replaying() {
 		w.sink.Correction = correction
-		if max(correction, -correction) <= clockTolerance {
-			w.sink.Correction = 0
-		}
-
 		_ = w.sink.checkpoint() // the caller checks w.sink.err
 	}
 
