@@ -13,6 +13,13 @@ edge:
   # empty, the first start generates one from the host name and eight random hex digits, and stores it.
   id: ""
 
+clock:
+  # Whether the system clock needs NTP after a boot. ntp: routes wait up to 10 minutes for NTP, and messages whose time
+  # it has not confirmed are marked unverified-time. trusted: the gateway has a real-time clock, so routes wait only if
+  # the clock is behind the last known time. auto: as ntp, but only once the broker has seen a synchronized clock. On an
+  # SD card, init writes ntp.
+  mode: auto
+
 storage:
   # The data directory. The broker creates it if its parent exists. If /etc/fstab lists a volume for it, that volume
   # must be mounted. Without this setting, an ordinary user who cannot write to the default gets $XDG_DATA_HOME/wayside

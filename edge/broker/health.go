@@ -70,10 +70,12 @@ func (b *Broker) Health() edge.Problems {
 	case clock.Overdue:
 		l.Add("clock_untrusted", edge.SeverityWarning,
 			"NTP has not set the system clock, so messages are forwarded with the mark unverified-time; "+
-				"restore access to a time server, or check the time and run wayside clock trust")
+				"restore access to a time server, or check the time and run wayside clock trust; "+
+				"if the gateway has a real-time clock, set clock.mode to trusted and restart the broker")
 	case clock.Waiting:
 		l.Add("clock_untrusted", edge.SeverityInfo,
-			"NTP has not set the system clock yet; normal routes wait for it, for at most 10 minutes")
+			"NTP has not set the system clock yet; normal routes wait for it, for at most 10 minutes; "+
+				"if the gateway has a real-time clock, set clock.mode to trusted and restart the broker")
 	case !clock.Trusted:
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/clock"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -31,6 +32,8 @@ type Options struct {
 	// clock that is before EarliestTime is never trusted.
 	Synchronized func() bool
 	EarliestTime time.Time
+	// ClockMode says whether the wall clock needs NTP after a boot.
+	ClockMode clock.Mode
 	// OnClockStep is called a few seconds after the wall clock was stepped. It must not block. It
 	// may be nil.
 	OnClockStep func()

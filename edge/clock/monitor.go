@@ -21,6 +21,8 @@ type Config struct {
 	SinceBoot func() time.Duration
 	// Synchronized reports whether NTP or a similar service keeps the wall clock right. Nil means never.
 	Synchronized func() bool
+	// Mode is what the operator says about the wall clock. The zero value acts as ModeAuto.
+	Mode Mode
 	// EarliestTime is known to have passed. A wall clock before it is never trusted.
 	EarliestTime time.Time
 	// OnStep is called after the wall clock was stepped or declared trusted, and when Status.Waiting ends. It may be
@@ -59,7 +61,7 @@ type Status struct {
 	Steps    int64         `metric:"wayside_clock_steps_total" help:"Steps of the wall clock."`
 	LastStep time.Duration // size of the last step; negative if backward
 
-	Unverified bool // the machine has had NTP, but neither NTP nor an operator has confirmed the present time
+	Unverified bool // the clock needs NTP, but neither NTP nor an operator has confirmed the present time
 	Waiting    bool // Unverified, and NTP is expected soon; see Monitor.NetworkReached
 	Overdue    bool // Unverified, and that wait has ended
 }
@@ -120,6 +122,11 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 			"reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 
+	// IsUnverified doubts a boot without a record, so the record must precede the boot's first entry.
+	if cfg.Mode == ModeTrusted && m.advanceLocked(wall, up, synchronized) {
+		m.save(m.onSaved)
+	}
+
 	return m, nil
 }
 
@@ -167,7 +174,7 @@ func (m *Monitor) Check() {
 	}
 
 	m.verifyLocked(up, synchronized)
-	waitEnded := m.status.Waiting && !m.ntp.waiting()
+	waitEnded := m.status.Waiting && !m.waitingLocked()
 	due := m.advanceLocked(wall, up, synchronized)
 	m.evaluateLocked(wall, up, synchronized)
 	m.mu.Unlock()
@@ -263,9 +270,9 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 
 	st.Trusted = st.Reason == ""
 	st.Lost = wall < floor.UnixMilli() || st.Behind > 0
-	st.Unverified = m.ntp.pending()
-	st.Waiting = m.ntp.waiting()
-	st.Overdue = m.ntp.overdue()
+	st.Unverified = m.pendingLocked()
+	st.Waiting = m.waitingLocked()
+	st.Overdue = m.overdueLocked()
 	m.status = st
 }
 

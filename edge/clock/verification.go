@@ -18,7 +18,18 @@ const (
 	waitSaveInterval = 10 * time.Second
 )
 
-// verification is what a Monitor knows about NTP. All of it is stored.
+// Mode says whether the wall clock needs NTP after a boot. It is never stored, so it applies to the entries of earlier
+// boots too, and has no effect once it is withdrawn.
+type Mode string
+
+// The values are those of the setting clock.mode.
+const (
+	ModeAuto    Mode = "auto"    // the clock needs NTP if it has ever been synchronized
+	ModeNTP     Mode = "ntp"     // the clock needs NTP
+	ModeTrusted Mode = "trusted" // the clock is right unless it is before a time known to have passed
+)
+
+// verification is what a Monitor has observed of NTP. All of it is stored.
 type verification struct {
 	usesNTP   bool          // the clock was synchronized in this boot or an earlier one
 	verified  bool          // the time of this boot is verified
@@ -26,11 +37,25 @@ type verification struct {
 	countedAt time.Duration // the uptime up to which waited is counted; 0 if no wait has begun in this boot
 }
 
-func (v *verification) pending() bool { return v.usesNTP && !v.verified }
+// needsNTPLocked reports whether the time of a boot must be verified. That is impossible without a boot ID.
+func (m *Monitor) needsNTPLocked() bool {
+	switch m.cfg.Mode {
+	case ModeNTP:
+		return m.cfg.Boot != 0
+	case ModeTrusted:
+		return false
+	default:
+		return m.ntp.usesNTP
+	}
+}
 
-func (v *verification) overdue() bool { return v.pending() && v.waited >= maxWait }
+func (m *Monitor) pendingLocked() bool { return m.needsNTPLocked() && !m.ntp.verified }
 
-func (v *verification) waiting() bool { return v.pending() && v.countedAt != 0 && !v.overdue() }
+func (m *Monitor) overdueLocked() bool { return m.pendingLocked() && m.ntp.waited >= maxWait }
+
+func (m *Monitor) waitingLocked() bool {
+	return m.pendingLocked() && m.ntp.countedAt != 0 && !m.overdueLocked()
+}
 
 // verifyLocked updates m.ntp, and makes a save due if the outcome has changed.
 func (m *Monitor) verifyLocked(up time.Duration, synchronized bool) {
@@ -38,20 +63,20 @@ func (m *Monitor) verifyLocked(up time.Duration, synchronized bool) {
 
 	switch {
 	case synchronized && m.cfg.Boot != 0 && m.ntp != done:
-		if m.ntp.pending() {
+		if m.pendingLocked() {
 			m.cfg.Logger.Info("wall clock is synchronized")
 		}
 
 		m.ntp = done
 		m.savedAt = 0
-	case m.ntp.waiting():
+	case m.waitingLocked():
 		m.ntp.waited += max(0, up-m.ntp.countedAt)
 		m.ntp.countedAt = up
-		if m.ntp.overdue() {
+		if m.overdueLocked() {
 			m.cfg.Logger.Warn("NTP has not set the wall clock; forwarding messages with an unverified time")
 		}
 
-		if m.ntp.overdue() || up-m.savedAt >= waitSaveInterval {
+		if m.overdueLocked() || up-m.savedAt >= waitSaveInterval {
 			m.savedAt = 0
 		}
 	}
@@ -61,10 +86,10 @@ func (m *Monitor) verifyLocked(up time.Duration, synchronized bool) {
 // unverified and the wait is not used up. It does not wait for the store.
 func (m *Monitor) NetworkReached() {
 	m.mu.Lock()
-	begins := m.ntp.pending() && !m.ntp.overdue() && !m.ntp.waiting()
+	begins := m.pendingLocked() && !m.overdueLocked() && !m.waitingLocked()
 	if begins {
 		m.ntp.countedAt = m.cfg.SinceBoot()
-		m.status.Waiting = m.ntp.waiting()
+		m.status.Waiting = m.waitingLocked()
 		m.cfg.Logger.Info("waiting for NTP before forwarding", "at_most", (maxWait - m.ntp.waited).String())
 	}
 
@@ -76,28 +101,34 @@ func (m *Monitor) NetworkReached() {
 }
 
 // IsUnverified reports whether the result of ReceivedAt can be wrong, because the time of the entry's boot is not
-// verified. It is false on a machine that has never had NTP.
+// verified. With ModeTrusted, that is so only if the clock was known to be wrong until that boot ended. With ModeAuto,
+// it is false on a machine that has never had NTP.
 func (m *Monitor) IsUnverified(meta *edge.EntryMetadata) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	switch {
-	case !m.ntp.usesNTP || meta.Boot == 0:
+	case !m.marksTimesLocked() || meta.Boot == 0:
 		return false
 	case meta.Boot == m.cfg.Boot:
-		return !m.ntp.verified
+		return m.pendingLocked()
 	}
 
-	return !slices.ContainsFunc(m.boots, func(rec bootRecord) bool { return rec.boot == meta.Boot && rec.verified })
+	return !slices.ContainsFunc(m.boots, func(rec bootRecord) bool {
+		return rec.boot == meta.Boot && (rec.verified || m.cfg.Mode == ModeTrusted)
+	})
 }
 
+// marksTimesLocked reports whether anything tells a right time from a wrong one: NTP, or a trusted clock.
+func (m *Monitor) marksTimesLocked() bool { return m.needsNTPLocked() || m.cfg.Mode == ModeTrusted }
+
 // WasWrong reports whether the wall clock has turned out to be off by more than a minute at the receipt of an entry.
-// It is false on a machine that has never had NTP.
+// With ModeAuto, it is false on a machine that has never had NTP.
 func (m *Monitor) WasWrong(meta *edge.EntryMetadata) bool {
 	correction := m.ReceivedAt(meta) - meta.ReceiveTime
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	return m.ntp.usesNTP && isLargeStep(correction)
+	return m.marksTimesLocked() && isLargeStep(correction)
 }

@@ -21,6 +21,7 @@ type machine struct {
 	booted time.Time
 	behind time.Duration
 	hasNTP bool
+	mode   clock.Mode
 }
 
 func withMachine(t *testing.T, test func(*testing.T, *machine)) {
@@ -42,6 +43,7 @@ func (m *machine) restart() {
 		Now:          func() time.Time { return time.Now().Add(-m.behind) },
 		SinceBoot:    func() time.Duration { return time.Since(m.booted) },
 		Synchronized: func() bool { return m.hasNTP },
+		Mode:         m.mode,
 		Boot:         m.boot,
 		Logger:       slog.New(slog.DiscardHandler),
 	})
@@ -139,6 +141,109 @@ func TestMachineWithoutNTPDoesNotWait(t *testing.T) {
 			t.Errorf("the time is in doubt: %+v", s)
 		}
 	})
+}
+
+func (m *machine) setMode(mode clock.Mode) {
+	m.mode = mode
+	m.restart()
+	synctest.Wait()
+}
+
+// rebootWithRTC is like cutPower, but the wall clock keeps running.
+func (m *machine) rebootWithRTC() {
+	m.behind = -3 * time.Hour
+	m.cutPower()
+}
+
+func TestNewMachineThatNeedsNTPWaitsAndMarks(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.setMode(clock.ModeNTP)
+		firstBoot := m.receive()
+		m.NetworkReached()
+		if s := m.Status(); !s.Waiting || !m.IsUnverified(firstBoot) {
+			t.Errorf("at the first start: %+v", s)
+		}
+
+		time.Sleep(10 * time.Minute)
+		m.Check()
+		m.cutPower()
+		secondBoot := m.receive()
+		m.NetworkReached()
+		if s := m.Status(); s.Waiting || !s.Overdue {
+			t.Errorf("after the wait and a power cut: %+v", s)
+		}
+
+		m.synchronize()
+		if s := m.Status(); s.Unverified || !m.IsUnverified(firstBoot) || m.IsUnverified(secondBoot) {
+			t.Errorf("after NTP: %+v", s)
+		}
+	})
+}
+
+func TestTrustedClockDoesNotWaitAlthoughItHadNTP(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.synchronize()
+		m.mode = clock.ModeTrusted
+		m.rebootWithRTC()
+		shortBoot := m.receive() // it ends before the first check
+		m.rebootWithRTC()
+		m.NetworkReached()
+
+		s := m.Status()
+		if !s.Trusted || s.Waiting || s.Unverified || m.IsUnverified(shortBoot) || m.IsUnverified(m.receive()) {
+			t.Errorf("the time is in doubt: %+v", s)
+		}
+	})
+}
+
+func TestTrustedClockIsWrongBehindTheLastKnownTime(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.mode = clock.ModeTrusted
+		m.rebootWithRTC()
+
+		m.behind = 24 * time.Hour // the battery is empty
+		m.cutPower()
+		m.Check()
+		neverSet := m.receive()
+		if s := m.Status(); s.Trusted || !s.Lost {
+			t.Errorf("a day behind: %+v", s)
+		}
+
+		m.cutPower()
+		setLater := m.receive()
+		m.step(m.behind)
+		m.wantReceivedAt("after the clock was set", setLater, time.Now().UnixMilli())
+		if m.Status().Lost || m.IsUnverified(setLater) || !m.WasWrong(setLater) {
+			t.Errorf("after the clock was set: %+v", m.Status())
+		}
+
+		if !m.IsUnverified(neverSet) {
+			t.Error("a time that cannot be corrected counts as verified")
+		}
+	})
+}
+
+func TestWithdrawnModeHasNoEffect(t *testing.T) {
+	for mode, hadNTP := range map[clock.Mode]bool{clock.ModeNTP: false, clock.ModeTrusted: true} {
+		withMachine(t, func(t *testing.T, m *machine) {
+			m.setMode(mode)
+			if hadNTP {
+				m.synchronize()
+			}
+
+			m.cutPower()
+			meta := m.receive()
+			m.NetworkReached()
+			time.Sleep(time.Hour)
+			m.Check()
+
+			m.setMode(clock.ModeAuto)
+			m.NetworkReached()
+			if s := m.Status(); s.Waiting != hadNTP || s.Overdue || m.IsUnverified(meta) != hadNTP {
+				t.Errorf("after the mode %s: %+v", mode, s)
+			}
+		})
+	}
 }
 
 func TestBootsOfAnEarlierBuildKeepTheirCorrection(t *testing.T) {

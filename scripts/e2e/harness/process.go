@@ -23,7 +23,7 @@ type Config struct {
 	Env     []string // added to the environment
 	Dir     string   // the data directory
 	Args    []string // more arguments of "wayside serve"
-	SDCard  bool     // adds the settings that "wayside init" writes on an SD card, including a commit delay
+	SDCard  bool     // adds the settings that "wayside init" writes on an SD card, except for clock.mode
 
 	// The listen addresses as host:port. Empty selects a free loopback port.
 	Addr, AdminAddr string

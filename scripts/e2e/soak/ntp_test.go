@@ -23,7 +23,7 @@ const (
 	unverifiedMark  = "unverified-time"
 )
 
-// ntpSite is a gateway that had NTP, has resumed at the time of a power cut, and has collected readings.
+// ntpSite is a gateway without NTP, whose clock is behind by the length of a power cut.
 type ntpSite struct {
 	t        *testing.T
 	clock    *harness.FakeClock
@@ -35,8 +35,8 @@ type ntpSite struct {
 	mqttAddr string
 }
 
-// startNTPSite returns a site whose link has returned before NTP.
-func startNTPSite(t *testing.T) *ntpSite {
+// newNTPSite returns a site whose gateway has never been started.
+func newNTPSite(t *testing.T) *ntpSite {
 	if synchronized() {
 		t.Skip("needs a machine whose clock is not synchronized")
 	}
@@ -52,7 +52,24 @@ func startNTPSite(t *testing.T) *ntpSite {
 	s.config = s.clock.Config(t.TempDir(),
 		harness.Set(frequentChecks, "listen.mqtt="+s.mqttAddr, "uplink.url="+cloud.URL, "uplink.routes="+routes)...)
 
-	s.clock.Set(-powerCutLength)
+	return s
+}
+
+// startNTPSite returns a site that had NTP before a power cut, and whose link has returned before NTP.
+func startNTPSite(t *testing.T) *ntpSite {
+	s := newNTPSite(t)
+	s.runBootWithNTP()
+	s.startAndPublish()
+
+	s.expect("alarms", 1, unverifiedMark, -powerCutLength)
+	s.expectWait()
+
+	return s
+}
+
+// runBootWithNTP runs the gateway for one boot, in which its clock counts as synchronized.
+func (s *ntpSite) runBootWithNTP() {
+	t := s.t
 	s.start(0)
 	s.reportSynchronized()
 	awaitTimeSaved(t, s.gateway, s.clock, -powerCutLength)
@@ -61,23 +78,22 @@ func startNTPSite(t *testing.T) *ntpSite {
 	s.gateway.Stop()
 
 	s.boot++
-	s.start(0)
-	s.resumed = time.Now()
-	s.publish()
-
-	s.expect("alarms", 1, unverifiedMark, -powerCutLength)
-	s.expectWait()
-
-	return s
 }
 
-// start starts the gateway as if it had been stopped for the given time.
-func (s *ntpSite) start(later time.Duration) {
+func (s *ntpSite) startAndPublish(settings ...string) {
+	s.start(0, settings...)
+	s.resumed = time.Now()
+	s.publish()
+}
+
+// start starts the gateway with further "key=value" settings, as if it had been stopped for the given time.
+func (s *ntpSite) start(later time.Duration, settings ...string) {
 	bootID := harness.TempFile(s.t, fmt.Appendf(nil, "%08d-2222-4333-8444-555555555555\n", s.boot))
 	uptime := []string{"unshare", "--time", "--boottime", strconv.Itoa(int(later.Seconds()))}
 
 	config := s.config
 	config.Command = slices.Concat(withBootID(bootID), uptime, config.Command)
+	config.Args = slices.Concat(config.Args, harness.Set(settings...))
 	s.clock.Set(later - powerCutLength)
 	s.gateway = harness.StartBrokerWith(s.t, config)
 }
@@ -169,6 +185,45 @@ func TestBuiltReadingsWaitForNTPThroughAKill(t *testing.T) {
 	s.expect("readings", offlineReadings, "", 0)
 	s.expect("local", 1, "", 0)
 	s.expect("dated", 1, unverifiedMark, -powerCutLength)
+}
+
+func TestBuiltNewCardWaitsForNTP(t *testing.T) {
+	t.Parallel()
+	s := newNTPSite(t)
+	s.startAndPublish("clock.mode=ntp")
+	s.expect("alarms", 1, unverifiedMark, -powerCutLength)
+	s.expectWait()
+	if status := s.status(); !strings.Contains(status, "clock.mode") {
+		t.Errorf("health does not name the setting: %s", status)
+	}
+
+	s.clock.Set(0)
+	s.reportSynchronized()
+	s.expect("readings", offlineReadings, "", 0)
+}
+
+func TestBuiltWaitEndsWhenClockModeIsRemoved(t *testing.T) {
+	t.Parallel()
+	s := newNTPSite(t)
+	s.startAndPublish("clock.mode=ntp")
+	s.expectWait()
+
+	s.gateway.Stop()
+	s.start(0)
+	s.expect("readings", offlineReadings, "", -powerCutLength)
+}
+
+func TestBuiltTrustedClockNeitherWaitsNorMarks(t *testing.T) {
+	t.Parallel()
+	s := newNTPSite(t)
+	s.runBootWithNTP()
+	s.startAndPublish("clock.mode=trusted")
+
+	s.expect("readings", offlineReadings, "", -powerCutLength)
+	s.expect("dated", 1, "", -powerCutLength)
+	if status := s.status(); strings.Contains(status, "clock_untrusted") {
+		t.Errorf("health doubts the clock: %s", status)
+	}
 }
 
 func TestBuiltReadingsAreMarkedIfNTPNeverComes(t *testing.T) {

@@ -308,7 +308,9 @@ func (s *referenceSite) prepareCloud(args ...string) {
 	}
 }
 
+// startGateway overrides the clock.mode of wayside init, because this machine may have no NTP.
 func (s *referenceSite) startGateway(config harness.Config, settings ...string) {
+	settings = append(settings, "clock.mode=trusted")
 	config.Args = append(harness.Set(settings...), "-c", s.configFile())
 	s.gateway = harness.StartBrokerWith(s.t, config)
 }

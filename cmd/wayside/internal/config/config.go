@@ -9,6 +9,7 @@ import (
 	"wayside/cmd/wayside/internal/components"
 	"wayside/edge"
 	"wayside/edge/activity"
+	"wayside/edge/clock"
 	"wayside/edge/component"
 	"wayside/edge/memory"
 	"wayside/edge/setting"
@@ -17,6 +18,7 @@ import (
 // Config is the broker's configuration. Sizes are in bytes. The keys method of each section describes its fields.
 type Config struct {
 	Edge       struct{ ID string }
+	Clock      struct{ Mode clock.Mode }
 	Storage    Storage
 	Listen     Listen
 	TLS        TLS
@@ -45,6 +47,15 @@ func (c *Config) allKeys() []setting.Key {
 	edgeKeys := []setting.Key{{Path: "edge.id", Value: setting.Text(&c.Edge.ID, "a name", checkEdgeID),
 		Help: `The gateway's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
 		fleet. If empty, the first start generates one from the host name and eight random hex digits, and stores it.`}}
+	clockKeys := []setting.Key{{
+		Path:    "clock.mode",
+		Value:   setting.Enum(&c.Clock.Mode, "auto", "ntp", "trusted"),
+		Default: "auto",
+		Help: `Whether the system clock needs NTP after a boot. ntp: routes wait up to 10 minutes for NTP, and messages
+		whose time it has not confirmed are marked unverified-time. trusted: the gateway has a real-time clock, so
+		routes wait only if the clock is behind the last known time. auto: as ntp, but only once the broker has seen a
+		synchronized clock. On an SD card, init writes ntp.`,
+	}}
 	logKeys := []setting.Key{
 		{
 			Path:       "log.level",
@@ -58,8 +69,8 @@ func (c *Config) allKeys() []setting.Key {
 	}
 
 	lists := [][]setting.Key{
-		edgeKeys, c.Storage.keys(), c.Listen.keys(), c.TLS.keys(), c.Auth.keys(), c.Limits.keys(), c.Topics.keys(),
-		{namespacesKey(&c.Namespaces)}, c.Schemas.keys(),
+		edgeKeys, clockKeys, c.Storage.keys(), c.Listen.keys(), c.TLS.keys(), c.Auth.keys(), c.Limits.keys(),
+		c.Topics.keys(), {namespacesKey(&c.Namespaces)}, c.Schemas.keys(),
 	}
 	for _, part := range c.Components {
 		lists = append(lists, part.Keys())

@@ -27,6 +27,7 @@ func TestHashIgnoresTheMachineAndSecrets(t *testing.T) {
 	a := Default()
 	b := Default()
 	b.Edge.ID = "pump"
+	b.Clock.Mode = "ntp"
 	b.Storage.Path = "/mnt/data"
 	b.Storage.Quota++
 	b.Storage.CommitDelay++

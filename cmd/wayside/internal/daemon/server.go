@@ -198,6 +198,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.Boot = host.BootID(s.log)
 	o.SinceBoot = host.SinceBoot
 	o.Synchronized = host.ClockSynchronized
+	o.ClockMode = s.Clock.Mode
 	o.EarliestTime = host.EarliestTime()
 
 	o.Memory = memory.NewLimiter(s.Limits.Memory)

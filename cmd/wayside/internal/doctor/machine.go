@@ -14,6 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/clock"
 	"wayside/edge/units"
 )
 
@@ -90,11 +91,13 @@ func (d *doctor) checkClock(context.Context) {
 		d.report(Fail, "clock",
 			timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps",
 			"set the clock or enable NTP")
-	case !host.ClockSynchronized():
-		d.report(Note, "clock", timestamp+", not synchronized",
-			"enable NTP if a network is available (systemd-timesyncd, chrony)")
-	default:
+	case host.ClockSynchronized():
 		d.report(OK, "clock", timestamp+", synchronized", "")
+	case d.Clock.Mode == clock.ModeTrusted:
+		d.report(OK, "clock", timestamp+", not synchronized, but clock.mode is trusted", "")
+	default:
+		d.report(Note, "clock", timestamp+", not synchronized",
+			"enable NTP (systemd-timesyncd, chrony); if this machine has a real-time clock, set clock.mode to trusted")
 	}
 }
 

@@ -33,7 +33,7 @@ const layout = `# Written by wayside init. "wayside config default" explains all
 # After an edit, validate this file with "wayside config check".
 # Routes and downlinks take effect at a reload, and most other settings at a restart.
 
-%s
+%s%s
 storage:
   path: %q
   # The buffer for outages. The files can take up to six times as much.
@@ -91,9 +91,10 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 			", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
 
-	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())),
-		cmp.Or(o.whenFull, proposedWhenFull),
-		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile),
+	medium := host.MediumOf(data.Path)
+	text = fmt.Sprintf(layout, edge, clockSection(medium), data.Path,
+		units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, proposedWhenFull),
+		wearKeys(medium), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile),
 		o.path(keyFile), o.path(passwordFile),
 		o.expectedExample(), o.uplinkSection())
 
@@ -122,6 +123,20 @@ func wearKeys(medium host.Medium) string {
 mqtt:
   # QoS 0 messages share one sync in this time, so a power cut can lose those of the last second.
   qos0_sync_interval: 1s
+`
+}
+
+// clockSection returns the section for the clock. A machine that runs from an SD card rarely has a real-time clock.
+func clockSection(medium host.Medium) string {
+	if medium != host.SDCard {
+		return ""
+	}
+
+	return `
+clock:
+  # After a boot, routes wait up to 10 minutes for NTP to correct the times of the messages.
+  # If this gateway has a real-time clock with a battery, write trusted instead.
+  mode: ntp
 `
 }
 

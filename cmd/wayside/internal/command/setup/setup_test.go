@@ -120,6 +120,19 @@ func TestOnlyAnSDCardGetsACommitDelay(t *testing.T) {
 	}
 }
 
+func TestOnlyAnSDCardGetsAClockThatNeedsNTP(t *testing.T) {
+	for medium, want := range map[host.Medium]string{host.SDCard: "ntp", host.SSD: "auto", host.OtherMedium: "auto"} {
+		cfg, err := config.Input{File: "f", Text: clockSection(medium) + "storage:\n  quota: 1GiB\n"}.Load(noVariables)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if got := cfg.Settings().Text("clock.mode"); got != want {
+			t.Errorf("medium %d: got %s, want %s", medium, got, want)
+		}
+	}
+}
+
 func TestOnlyAnSDCardGetsALongerQoS0Interval(t *testing.T) {
 	for medium, want := range map[host.Medium]string{host.SDCard: "1s", host.SSD: "250ms", host.OtherMedium: "250ms"} {
 		input := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}
