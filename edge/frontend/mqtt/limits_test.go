@@ -37,6 +37,15 @@ func TestOversizedPacketIsRefusedByItsHeader(t *testing.T) {
 	})
 }
 
+func TestLogOfAnOversizedPublishNamesTheSetting(t *testing.T) {
+	eachVersion(t, func(b *testBroker, s *scene) {
+		s.closes(s.client(), binary.AppendUvarint([]byte{0x30}, 6<<20))
+		b.eventually("the log names the setting", func() bool {
+			return len(b.log.matching("PUBLISH has 6291461 bytes, but limits.message_size is")) > 0
+		})
+	})
+}
+
 func TestLargestPacketIsDelivered(t *testing.T) {
 	b, s := startScene(t, V5)
 	s.absent("a", 1)

@@ -110,7 +110,7 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		"totalSize 0":                   {connected, "00000000", "malformed"},
 		"totalSize 2":                   {connected, "00000002 0101", "malformed"},
 		"totalSize ffffffff":            {connected, "ffffffff", "too large"},
-		"frame one byte over the limit": {connected, "001027fd", "too large"},
+		"frame one byte over the limit": {connected, "001027fd", "too large; send less or raise limits.message_size"},
 		"command over the limit":        {connected, "00100005 00100001 0817ba", "too large"},
 		"HTTP":                          {connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "too large"},
 		"HTTP as first frame":           {!connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "HTTP"},

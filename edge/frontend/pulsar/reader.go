@@ -54,6 +54,9 @@ func (r *frameReader) run() (err error) {
 			err = r.handleFrame(h)
 		} else {
 			r.s.traceBadHeader(err)
+			if errors.Is(err, wire.ErrTooLarge) && r.s.serving.Load() {
+				return fmt.Errorf("%w; send less or raise limits.message_size", err)
+			}
 		}
 
 		if errors.Is(err, os.ErrDeadlineExceeded) {
