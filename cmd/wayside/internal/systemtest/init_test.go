@@ -43,6 +43,20 @@ func writeInto(t *testing.T, dir, name, content string) string {
 	return path
 }
 
+func TestInitSaysHowToAdmitASensorWithoutTLS(t *testing.T) {
+	t.Parallel()
+	advice := regexp.MustCompile(`sensor without TLS, set listen\.mqtt to ":\d*1883" in `)
+
+	for flag, want := range map[string]bool{"--yes": true, "--plain-mqtt": false, "--protocols=pulsar": false} {
+		dir := t.TempDir()
+		r := runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--dir", dir, flag)
+		r.want(t, exit.OK, anything, anything)
+		if advice.MatchString(r.stdout) != want {
+			t.Errorf("init %s has printed:\n%s", flag, r.stdout)
+		}
+	}
+}
+
 func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

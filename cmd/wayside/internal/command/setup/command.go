@@ -186,6 +186,11 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	fmt.Fprintf(env.Stdout,
 		"\nStart the broker:\n  %s\nAdd a user for each sensor%s:\n  %swayside users add boiler --mqtt 'home/boiler/#'%s\n",
 		start, second, sudo, flag)
+	if port := localMQTTPort(cfg); port != "" {
+		fmt.Fprintf(env.Stdout, "To admit a sensor without TLS, set listen.mqtt to \":%s\" in %s and restart the broker.\n"+
+			"That sensor's password and messages then cross the network unencrypted.\n", port, o.path(configFile))
+	}
+
 	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS
 	isLAN := func(name string) bool { ip := net.ParseIP(name); return ip.To4() != nil && !ip.IsLoopback() }
 	if i := slices.IndexFunc(hosts, isLAN); i > 0 { // a .local name needs mDNS
@@ -197,6 +202,16 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	if cfg.Uplink.URL != "" {
 		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
 	}
+}
+
+// localMQTTPort returns the port of listen.mqtt if only programs on this gateway can reach it, and otherwise "".
+func localMQTTPort(cfg *config.Loaded) string {
+	bound, port, _ := net.SplitHostPort(cfg.Settings().Text("listen.mqtt")) // it fails if the listener is off
+	if !net.ParseIP(bound).IsLoopback() {
+		return ""
+	}
+
+	return port
 }
 
 // fileError reports an error of the file system. All callers have changed nothing.
