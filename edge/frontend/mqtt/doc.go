@@ -13,7 +13,7 @@
 // entries of other producers, such as rules, that have its topic name.
 //
 // With a commit delay, a QoS 1 message is routed from memory in the same way, ahead of its sync. ahead.go has the
-// rules, and linger.go decides how long each publish waits for a sync that it can share.
+// rules. Its PUBACK follows the sync, which only the store's commit delay can postpone.
 //
 // A mapping can exclude QoS 0 messages from storage. Such an unstored message is in no log and no queue: it
 // waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a

@@ -62,10 +62,10 @@ type Options struct {
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration
 	// SharesSyncs is for a store with a commit delay. Subscribers then get a QoS 1 message before its sync, and its
-	// PUBACK, its copy and the checkpoints wait for a sync that they can share.
+	// copy and the checkpoints wait for a sync that they can share.
 	SharesSyncs bool
-	// ReactsTo reports whether a reader of a log, such as a rule, waits for the messages with a topic name. They are
-	// then synced sooner. It must not block, and may be nil.
+	// ReactsTo reports whether a reader of a log, such as a rule, waits for the messages with a topic name. Those with
+	// QoS 0 are then synced sooner. It must not block, and may be nil.
 	ReactsTo func(log edge.TopicName, name string) bool
 	// Sessions limits the persistent sessions, and SessionExpiry the absence that one survives.
 	Sessions      int

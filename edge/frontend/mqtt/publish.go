@@ -213,8 +213,6 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 		return
 	}
 
-	p.mayLinger = c.pace.observe(s.uptime(), len(c.answers))
-
 	if !allowed {
 		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "%s", sess.denialLocked(l, m.Topic)))
 		return

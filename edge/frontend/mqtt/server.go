@@ -74,7 +74,6 @@ type Server struct {
 	buffers       bufferBudget
 
 	acl                    *acl.List
-	traffic                traffic
 	accessEpoch            uint64
 	inflight               int64           // messages in flight on all connections
 	routedBytes            int64           // bytes routed since the last checkpoint

@@ -117,8 +117,7 @@ func newStreams(s *site) []*stream {
 func qos1Names() []string { return []string{"site/lamp", "site/blind", "site/display", "site/room"} }
 
 // qos1Streams returns streams of retained messages with QoS 1, which a commit delay delivers before their sync. The
-// persistent subscribers are present, absent and stalled. The last publisher is one whose PUBACKs may wait for a shared
-// sync, because its connection grows old and it pauses for more than 2 seconds.
+// persistent subscribers are present, absent and stalled. The last publisher reports rarely, and keeps its connection.
 func qos1Streams(s *site) (all []*stream) {
 	for i, name := range qos1Names() {
 		all = append(all, &stream{

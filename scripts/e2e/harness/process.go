@@ -49,6 +49,26 @@ func BothWays(t *testing.T, test func(t *testing.T, sdCard bool)) {
 	}
 }
 
+// UseUpCommitBurst causes the syncs that the commit delay of Config.SDCard allows without a delay after a start. publish
+// must store a message and wait for its acknowledgement, so that each call takes a sync of its own. The burst regains a
+// sync in each commit delay that passes without one.
+func UseUpCommitBurst(t *testing.T, publish func()) {
+	t.Helper()
+
+	const (
+		burst       = 1000
+		commitDelay = 100 * time.Millisecond
+	)
+
+	for began, syncs := time.Now(), 0; syncs < burst+int(time.Since(began)/commitDelay); syncs++ {
+		if time.Since(began) > 2*time.Minute {
+			t.Fatalf("the commit delay has slowed a waiting client to %d syncs in 2 minutes", syncs)
+		}
+
+		publish()
+	}
+}
+
 // Set returns the flags that override the given "key=value" settings.
 func Set(settings ...string) (args []string) {
 	for _, setting := range settings {

@@ -147,6 +147,10 @@ func (s *site) run(t *testing.T, b *broker, noiseMiB int) map[string]string {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 
+	if b.Config.SDCard {
+		b.useUpCommitBurst()
+	}
+
 	addrs := map[string]string{}
 	for i, client := range s.sessions() {
 		// The recording tells clients apart by their addresses, and the kernel may use a port again.

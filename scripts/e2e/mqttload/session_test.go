@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -81,12 +82,12 @@ func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session
 	return s
 }
 
-// newSensor returns a publisher of 20 messages per second with QoS 1. It does not wait for a PUBACK to send more, so
-// with a commit delay its PUBACKs may wait for a shared sync. It never retransmits, so nothing replaces a message that
-// the broker loses, and any duplicate is the broker's.
+// newSensor returns a publisher of 40 messages per second with QoS 1. It does not wait for a PUBACK to send more, so
+// a commit delay makes its messages share syncs. It never retransmits, so nothing replaces a message that the broker
+// loses, and any duplicate is the broker's.
 func newSensor() *session {
 	s := newPublisher("sensor", mqtttest.V311, 1, 40)
-	s.pause = 50 * time.Millisecond
+	s.pause = 25 * time.Millisecond
 	s.forgets = true
 
 	return s
@@ -340,9 +341,16 @@ func (s *session) awaitAcknowledgements(t *testing.T, n int) {
 	harness.Eventually(t, s.connect.ClientID+": acknowledgements", func() bool { return len(s.acknowledged()) >= want })
 }
 
-// awaitSharedSyncs waits until the PUBACKs of the connected sensor wait for a shared sync, which takes more than 10
-// seconds. The broker must have a commit delay, no other publisher and no stalled subscriber, whose copies are synced
-// at once.
+// useUpCommitBurst makes the commit delay apply, with messages that no MQTT client or route reads. No other
+// client may be publishing.
+func (b *broker) useUpCommitBurst() {
+	b.t.Helper()
+	harness.UseUpCommitBurst(b.t, func() { b.Request(b.t, http.MethodPost, "/publish/noise", "0") })
+}
+
+// awaitSharedSyncs waits until the commit delay makes the messages of the connected sensor share syncs. Call
+// useUpCommitBurst first. The broker must have no other publisher and no stalled subscriber, whose copies are synced at
+// once.
 func (b *broker) awaitSharedSyncs(sensor *session) {
 	b.t.Helper()
 	const messages, syncs = 20, "wayside_store_syncs_total"

@@ -69,7 +69,8 @@ func testWriteErrorsAndKills(t *testing.T, sdCard bool) {
 			sensor.awaitAcknowledgements(t, int(3*maxRepeatAge/2/sensor.pause))
 		case sdCard:
 			subs.disconnectStalled()
-			disconnectSensor() // its next connection begins with a burst, so that it is known not to wait
+			disconnectSensor()
+			b.useUpCommitBurst()
 			disconnectSensor = sensor.keepConnected(t, b.mqtt)
 			b.awaitSharedSyncs(sensor)
 		}

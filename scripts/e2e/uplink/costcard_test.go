@@ -168,11 +168,6 @@ func (s *costSite) ageMosquitto() {
 // more syncs than the delay allows has none of them left in its steady state. Any other site regains enough of them
 // within settleTime.
 func (s *costSite) useUpCommitBurst() {
-	const (
-		burst       = 1000
-		commitDelay = 100 * time.Millisecond // as wayside init writes it; the burst regains a sync in this time
-	)
-
 	if s.gateway == nil {
 		return
 	}
@@ -180,12 +175,5 @@ func (s *costSite) useUpCommitBurst() {
 	client := s.dial(s.path.device, "filler", false)
 	defer client.Disconnect(100)
 
-	// Each publish waits for the one before, and so takes a sync of its own.
-	for began, syncs := time.Now(), 0; syncs < burst+int(time.Since(began)/commitDelay); syncs++ {
-		if time.Since(began) > 2*time.Minute {
-			s.t.Fatalf("the commit delay has slowed a waiting client to %d syncs in 2 minutes", syncs)
-		}
-
-		harness.Must(s.t, awaitToken(client.Publish(fillerTopic, 1, false, "0")))
-	}
+	harness.UseUpCommitBurst(s.t, func() { harness.Must(s.t, awaitToken(client.Publish(fillerTopic, 1, false, "0"))) })
 }

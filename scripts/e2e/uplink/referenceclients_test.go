@@ -192,7 +192,7 @@ func (s *referenceSite) obey(_ paho.Client, m paho.Message) {
 	s.relay.commands.CompareAndSwap(number-1, number)
 }
 
-// panelFilter selects slow sensors, whose PUBACKs may wait for a shared sync, and the input of the rule.
+// panelFilter selects slow sensors and the input of the rule.
 const panelFilter = "home/+/temperature"
 
 // display is the message handler of the panel, which is a persistent subscriber. It ignores repeats.

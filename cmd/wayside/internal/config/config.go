@@ -195,8 +195,8 @@ func (s *Storage) keys() []setting.Key {
 			Help: `Minimum average time between syncs, at most 10s. A longer time reduces flash wear. On a busy site,
 			a client waits up to this long for its acknowledgement, which is still sent only after the sync. Quiet
 			sites and bursts of up to 1,000 syncs are not delayed. Nor is a client that waits for acknowledgements and
-			has more to send. With any value above 0s, MQTT subscribers get a QoS 1 message before its sync, and its
-			PUBACK can wait 250ms to share one. See docs/concepts/delivery-guarantees.md.`},
+			has more to send. With any value above 0s, MQTT subscribers get a QoS 1 message before its sync. See
+			docs/concepts/delivery-guarantees.md.`},
 		{Path: "storage.segment_size", Value: setting.SizeOrZero(&s.SegmentSize, minSegment, maxSegment),
 			Help: `Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The
 			journal keeps two spare segments. 0: a quarter of the journal, at most 16MiB.`},

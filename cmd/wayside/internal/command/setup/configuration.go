@@ -116,8 +116,8 @@ func wearKeys(medium host.Medium) string {
 		return ""
 	}
 
-	return `  # The least average time between syncs, which wear out an SD card. On a busy site, it also lets the
-  # acknowledgement of an MQTT message wait up to 250ms. Local subscribers of QoS 0 and 1 messages do not wait.
+	return `  # The least average time between syncs, which wear out an SD card. On a busy site, an acknowledgement
+  # can wait this long. Local MQTT subscribers of QoS 0 and 1 messages do not wait.
   commit_delay: 100ms
 
 mqtt:
