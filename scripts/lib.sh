@@ -99,6 +99,7 @@ component_dir() {
     browser) echo "$CACHE/browser-$(digest e2e/dashboard/package.json)" ;;
     mqtt) echo "$CACHE/mqtt-$(digest e2e/mqtt/python/requirements.txt)-$(digest e2e/mqtt/node/package.json)" ;;
     hivemq) echo "$CACHE/hivemq-$(digest e2e/mqtt/java/pom.xml)" ;;
+    paho-java) echo "$CACHE/paho-java-$(digest e2e/uplink/testdata/paho/pom.xml)" ;;
     node-red) echo "$CACHE/node-red-$(digest e2e/mqtt/nodered/package.json)" ;;
     zigbee2mqtt) echo "$CACHE/zigbee2mqtt-$(digest e2e/mqtt/zigbee2mqtt/package.json)" ;;
     home-assistant) echo "$CACHE/home-assistant-$(digest e2e/mqtt/homeassistant/requirements.txt)" ;;

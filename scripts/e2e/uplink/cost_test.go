@@ -32,6 +32,7 @@ type costRow struct {
 	noDownlink bool     // Wayside receives no commands
 	loopDisk   bool     // the data is on a loopDisk
 	card       bool     // the data is on an sdCard
+	inMemory   bool     // the data is on a tmpfs, so that other users of the disk cannot delay a sync
 	mosquitto  []string // further settings of the bridging Mosquitto
 	sqlite     bool     // the bridging Mosquitto has the SQLite plugin with "sync full"
 	alone      bool     // the row needs the CPU to itself

@@ -66,6 +66,11 @@ func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *cost
 	case row.card:
 		s.card = mountSDCard(t, run.owner)
 		s.dataParent = s.card.dir
+	case row.inMemory:
+		dir, err := os.MkdirTemp("/dev/shm", "wayside")
+		harness.Must(t, err)
+		t.Cleanup(func() { os.RemoveAll(dir) })
+		s.dataParent = dir
 	default:
 		s.dataParent = t.TempDir()
 	}
