@@ -11,7 +11,7 @@ import (
 )
 
 // measureDelays records how long local clients wait, beside busyLoad and then beside mediumLoad. Each probe has its own
-// connection, which is older than settleTime when it is first used.
+// connection.
 //
 // The probes that cause the most syncs come last. They use up what the site has regained of the commit delay's burst.
 func (s *costSite) measureDelays() {
@@ -39,7 +39,7 @@ func (s *costSite) measureDelays() {
 	stop = s.startSensors(mediumLoad)
 	time.Sleep(settleTime)
 
-	// A pause of more than 2 seconds makes each report begin like the first after a long time.
+	// The pause makes each report begin like the first after a long time.
 	s.record("delay-six", medianMilliseconds(15, 500*time.Millisecond, func() time.Duration {
 		time.Sleep(2 * time.Second)
 

@@ -13,23 +13,21 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A sensorLoad is a number of sensors, of which one reports after each interval.
+// A sensorLoad is a number of sensors, each with its own connection. They report in turn, so each has a steady period.
 type sensorLoad struct {
-	sensors     int
-	connections int // that the sensors share
-	interval    time.Duration
-	qos         byte
-	inTurn      bool // the sensors report in turn, and not in random order
+	sensors  int
+	interval time.Duration // between two readings of the site
+	qos      byte
 }
 
 // The loads of the measured sites.
 var (
-	thousandLoad = sensorLoad{sensors: 1000, connections: 1000, interval: time.Second / 1000, qos: 1, inTurn: true}
-	busyLoad     = sensorLoad{sensors: 200, connections: 20, interval: time.Second / 200, qos: 1}
-	mediumLoad   = sensorLoad{sensors: 60, connections: 20, interval: time.Second / 6, qos: 1}
-	qos0Load     = sensorLoad{sensors: 60, connections: 20, interval: time.Second / 6, qos: 0}
-	rareLoad     = sensorLoad{sensors: 10, connections: 10, interval: time.Minute / 10, qos: 1}
-	sparseLoad   = sensorLoad{sensors: 1, connections: 1, interval: 5 * time.Minute, qos: 1}
+	thousandLoad = sensorLoad{sensors: 1000, interval: time.Second / 1000, qos: 1}
+	busyLoad     = sensorLoad{sensors: 200, interval: time.Second / 200, qos: 1}
+	mediumLoad   = sensorLoad{sensors: 60, interval: time.Second / 6, qos: 1}
+	qos0Load     = sensorLoad{sensors: 60, interval: time.Second / 6, qos: 0}
+	rareLoad     = sensorLoad{sensors: 10, interval: time.Minute / 10, qos: 1}
+	sparseLoad   = sensorLoad{sensors: 1, interval: 5 * time.Minute, qos: 1}
 )
 
 // A homeSensor generates JSON in the style of Zigbee2MQTT or Tasmota. Each sensor has its own levels. Measurements
@@ -101,12 +99,10 @@ func (s *costSite) publishOneReading() {
 // same sequence of values.
 func (s *costSite) startSensors(load sensorLoad) (stop func()) {
 	sensors := make([]*homeSensor, load.sensors)
+	clients := make([]paho.Client, load.sensors)
+
 	for i := range sensors {
 		sensors[i] = newHomeSensor(i)
-	}
-
-	clients := make([]paho.Client, load.connections)
-	for i := range clients {
 		clients[i] = s.dial(s.path.device, fmt.Sprint("sensors-", i), false)
 	}
 
@@ -116,18 +112,13 @@ func (s *costSite) startSensors(load sensorLoad) (stop func()) {
 	s.t.Cleanup(running.Wait)
 
 	running.Go(func() {
-		order := rand.New(rand.NewPCG(2, 2))
 		began := time.Now()
 		bytes := 0
 
 		for n := 1; ; n++ {
 			i := n % len(sensors)
-			if !load.inTurn {
-				i = order.IntN(len(sensors))
-			}
-
 			topic, payload := sensors[i].next()
-			token := clients[i%len(clients)].Publish(topic, load.qos, false, payload)
+			token := clients[i].Publish(topic, load.qos, false, payload)
 			s.published.Add(1)
 			bytes += len(payload)
 

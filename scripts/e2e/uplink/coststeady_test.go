@@ -7,8 +7,7 @@ import (
 )
 
 const (
-	// settleTime is the time from the start of a load to its measurement. It includes the first 10 seconds of a
-	// connection, in which Wayside takes a client for a battery sensor and delays none of its acknowledgements.
+	// settleTime is the time from the start of a load to its measurement.
 	settleTime = 20 * time.Second
 
 	// linkSettleTime lets the uplink close the connection of its first lookup.
