@@ -40,7 +40,7 @@ groups:
           summary: The status topic has no gateways, or more than 100,000
           description: Check the name of the topic, its retention, and which roles write to it.
       - alert: WaysideGatewayOffline
-        # It needs wayside fleet --cloud-admin, which takes up to three minutes to notice.
+        # It needs wayside fleet --cloud-admin, which takes up to three minutes to notice. A stopped gateway counts too.
         expr: >
           wayside_fleet_gateway_offline == 1
           unless on (job, instance) ALERTS{alertname="WaysideFleetNoRecords"}
@@ -48,7 +48,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.gateway }} is offline"
-          description: Check its power, its link and its token. If it is out of service, run prepare-cloud retire.
+          description: Check its power, its link and its token, and that Wayside runs. If it is out of service, run prepare-cloud retire.
       - alert: WaysideGatewaySilent
         expr: >
           wayside_fleet_gateway_overdue == 1
@@ -58,7 +58,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.gateway }} has missed three status records"
-          description: Check its power, its link and its token. If it is out of service, run prepare-cloud retire.
+          description: Check its power, its link and its token, and that Wayside runs. If it is out of service, run prepare-cloud retire.
       - alert: WaysideGatewaySensorsSilent
         expr: >
           wayside_fleet_gateway_silent_sensors > 0 and (

@@ -48,8 +48,9 @@ type gateway struct {
 	link *wiretest.Proxy
 }
 
-// Run cuts the link of one gateway without closing its connections, while others restart, reconnect, follow a schedule
-// or have no downlink. Only that gateway may raise an alert. Run uses the shipped delays, and takes about ten minutes.
+// Run cuts the link of one gateway without closing its connections, and stops another cleanly. Meanwhile others
+// restart, reconnect, follow a schedule or have no downlink. Only the first two may raise an alert. Run uses the
+// shipped delays, and takes about ten minutes.
 func Run(t *testing.T, cloud Cloud) {
 	f := &fleet{Cloud: cloud, t: t, tenant: fmt.Sprint("offline-", time.Now().UnixNano()), dir: t.TempDir()}
 	harness.Must(t, os.Symlink(harness.Env(t, "WAYSIDE_BINARY"), f.path("wayside")))
@@ -60,6 +61,7 @@ func Run(t *testing.T, cloud Cloud) {
 
 	downlink := fmt.Sprintf(`downlinks: [{from: %s/commands/all, to: commands}]`, f.tenant)
 	cut := f.start("cut", downlink)
+	stopped := f.start("stopped", downlink)
 	restarted := f.start("restarted", downlink)
 	rebooted := f.start("rebooted", downlink)
 	edited := f.start("edited", downlink)
@@ -69,9 +71,9 @@ func Run(t *testing.T, cloud Cloud) {
 	schedule := now.Add(-time.Hour).Format("15:04") + "-" + now.Add(3*time.Minute).Format("15:04")
 	scheduled := f.start("scheduled", fmt.Sprintf("%s, schedule: %q", downlink, schedule))
 
-	f.await(alertWithin, "six gateways, of which four can show as offline", func() bool {
-		return len(prometheus.Query(`wayside_fleet_gateways == 6`)) == 1 &&
-			len(prometheus.Query(`wayside_fleet_gateway_offline == 0`)) == 4
+	f.await(alertWithin, "seven gateways, of which five can show as offline", func() bool {
+		return len(prometheus.Query(`wayside_fleet_gateways == 7`)) == 1 &&
+			len(prometheus.Query(`wayside_fleet_gateway_offline == 0`)) == 5
 	})
 
 	restarted.Stop()
@@ -84,6 +86,7 @@ func Run(t *testing.T, cloud Cloud) {
 	harness.Run(t, "reload", "--admin", edited.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 
 	rebooted.Kill()
+	stopped.Stop()
 	harness.Must(t, cut.link.SetMode(wiretest.Blackhole))
 	cutAt := time.Now()
 
@@ -99,13 +102,14 @@ func Run(t *testing.T, cloud Cloud) {
 	t.Logf("the gateway is offline %.0f s after the cut", time.Since(cutAt).Seconds())
 	rebooted.startAgain(t)
 
-	f.await(alertWithin-time.Since(cutAt), "the alert", func() bool {
-		return len(prometheus.Query(`ALERTS{alertname="WaysideGatewayOffline",alertstate="firing",gateway="cut"}`)) == 1
+	f.await(alertWithin-time.Since(cutAt), "the alerts", func() bool {
+		const alerts = `ALERTS{alertname="WaysideGatewayOffline",alertstate="firing",gateway=~"cut|stopped"}`
+		return len(prometheus.Query(alerts)) == 2
 	})
-	t.Logf("the alert fires %.0f s after the cut", time.Since(cutAt).Seconds())
+	t.Logf("the alerts fire %.0f s after the cut", time.Since(cutAt).Seconds())
 
-	if got := prometheus.Query(`count_over_time(ALERTS{alertstate="firing"}[1h])`); len(got) != 1 {
-		t.Errorf("want one alert, got %s", got)
+	if got := prometheus.Query(`count_over_time(ALERTS{alertstate="firing"}[1h])`); len(got) != 2 {
+		t.Errorf("want two alerts, got %s", got)
 	}
 
 	if got := prometheus.Query(`ALERTS{alertstate="pending"}`); len(got) > 0 {
@@ -119,29 +123,34 @@ func Run(t *testing.T, cloud Cloud) {
 	f.checkTables()
 
 	harness.Must(t, cut.link.SetMode(wiretest.Pass))
-	f.await(alertWithin, "the end of the alert", func() bool { return len(prometheus.Query(`absent(ALERTS)`)) == 1 })
+	stopped.startAgain(t)
+	f.await(alertWithin, "the end of the alerts", func() bool { return len(prometheus.Query(`absent(ALERTS)`)) == 1 })
 }
 
-// checkTables checks the output of single runs while the gateway "cut" is offline.
+// checkTables checks the output of single runs while the gateway "cut" is offline, and "stopped" is stopped.
 func (f *fleet) checkTables() {
 	t := f.t
 	run := func(flags ...string) harness.Result { return harness.Run(t, f.fleetArgs(flags...)...) }
 
 	table := run("--cloud-admin", f.Operator.AdminURL)
-	table.Want(t, harness.ExitFailed, "6 gateways, 1 unhealthy", "fleet is degraded")
+	table.Want(t, harness.ExitFailed, "7 gateways, 2 unhealthy", "fleet is degraded")
 	t.Logf("\n%s", table.Stdout)
 
 	if harness.FindLine(table.Stdout, "cut ", " offline ") == "" {
 		t.Error("the table does not show the gateway as offline")
 	}
 
-	run().Want(t, harness.ExitOK, "6 gateways, 0 unhealthy", "")
+	if harness.FindLine(table.Stdout, "stopped ", "has not started again") == "" {
+		t.Error("the table does not say that the stopped gateway has not returned")
+	}
+
+	run().Want(t, harness.ExitOK, "7 gateways, 0 unhealthy", "")
 	run("--cloud-admin", "http://"+harness.FreeAddr()).
-		Want(t, harness.ExitOK, "6 gateways, 0 unhealthy", "connection refused")
+		Want(t, harness.ExitOK, "7 gateways, 0 unhealthy", "connection refused")
 
 	for _, url := range f.BrokerAdminURLs {
 		otherHost := strings.Replace(url, "127.0.0.1", "localhost", 1)
-		run("--cloud-admin", otherHost, "--json").Want(t, harness.ExitFailed, `"state":"offline"`, "1 unhealthy")
+		run("--cloud-admin", otherHost, "--json").Want(t, harness.ExitFailed, `"state":"offline"`, "2 unhealthy")
 	}
 }
 

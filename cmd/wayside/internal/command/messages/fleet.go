@@ -43,8 +43,9 @@ func FleetCommand(env *command.Env) *cobra.Command {
 			"stored record depends on the gateway's clock. With --watch or --listen, new records are timed by their " +
 			"arrival, and an outage of the cloud does not count as silence.\n\n" +
 			"With --cloud-admin, a gateway is offline within three minutes of losing its link, its power or its " +
-			"token. fleet looks for the gateway's consumer in the statistics of the shared command topic. This does " +
-			"not cover a gateway with uplink.schedule, or without a downlink from that topic.\n\n" +
+			"token. A stopped gateway is unhealthy after the same time. fleet looks for the gateway's consumer in " +
+			"the statistics of the shared command topic. This does not cover a gateway with uplink.schedule, or " +
+			"without a downlink from that topic.\n\n" +
 			"With --listen, fleet serves /metrics without authentication, and keeps running while the cloud is " +
 			"unreachable.",
 		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/status/wayside.status",

@@ -150,7 +150,7 @@ type consumers struct {
 // covers reports whether the checks can tell if the gateway with the latest record r is offline. The subscription alone
 // cannot, because it also exists while a schedule holds the link down, and prepare-cloud creates it for every gateway.
 func (c consumers) covers(r *api.Record) bool {
-	return len(c.checks) > 0 && !r.Stopped && slices.Contains(r.Subscribed, c.topic)
+	return len(c.checks) > 0 && slices.Contains(r.Subscribed, c.topic)
 }
 
 // lacks reports whether no check has found the consumer of a gateway.

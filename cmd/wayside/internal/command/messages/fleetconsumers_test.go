@@ -57,7 +57,6 @@ func TestFleetTableShowsOnlyAGatewayThatShouldHaveAConsumerAsOffline(t *testing.
 		add("cut-yesterday", 24*time.Hour, subscribed)
 		add("cut-without-clock", 0, func(r *api.Record) { r.ClockTrusted = false })
 		add("starting", 0, func(r *api.Record) { r.Uptime = 10 })
-		add("stopped", 0, func(r *api.Record) { r.Stopped = true })
 		add("scheduled", 0, func(r *api.Record) { r.Subscribed = nil })
 		add("other-downlink", 0, func(r *api.Record) { r.Subscribed = []string{"acme/commands/north"} })
 
@@ -76,6 +75,47 @@ func TestFleetTableShowsOnlyAGatewayThatShouldHaveAConsumerAsOffline(t *testing.
 		want := []string{"cut", "cut-without-clock", "cut-yesterday"}
 		if got := offlineGateways(report); !slices.Equal(got, want) || report.Unhealthy != len(want) {
 			t.Errorf("%q are offline and %d unhealthy, want %q", got, report.Unhealthy, want)
+		}
+	})
+}
+
+func TestStoppedGatewayIsUnhealthyWheneverAKilledOneIsOffline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(time.Now())
+		add := func(id string, change func(*api.Record)) {
+			addRecord(f, "p", id, time.Now(), time.Now(), func(r *api.Record) { subscribed(r); change(r) })
+		}
+
+		connected := map[string]bool{"wayside.killed": true, "wayside.stopped": true, "wayside.restarted": true}
+		checks := newTestChecks(t, func() (map[string]bool, error) { return connected, nil })
+		checks.check(t.Context())
+
+		add("killed", subscribed)
+		add("stopped", func(r *api.Record) { r.Stopped = true })
+		add("restarted", func(r *api.Record) { r.Stopped = true })
+		add("scheduled", func(r *api.Record) { r.Stopped = true; r.Subscribed = nil })
+
+		for elapsed := consumerCheckInterval; elapsed <= 10*time.Minute; elapsed += consumerCheckInterval {
+			time.Sleep(consumerCheckInterval)
+			connected = map[string]bool{"wayside.restarted": elapsed >= reconnectTime}
+			checks.check(t.Context())
+
+			report := f.report(time.Now(), checks.snapshot())
+			var metrics strings.Builder
+			report.writeMetrics(&metrics, true)
+
+			for _, d := range report.Devices {
+				id := d.Record.Edge
+				isGone := elapsed > reconnectTime && (id == "killed" || id == "stopped")
+				raisesAlert := strings.Contains(metrics.String(), `gateway_offline{gateway="`+id+`"} 1`)
+				if d.Healthy == isGone || raisesAlert != isGone {
+					t.Fatalf("after %v, %s is healthy: %t, and alerts: %t", elapsed, id, d.Healthy, raisesAlert)
+				}
+
+				if isGone && id == "stopped" && (d.State != stateStopped || d.Why != "has not started again") {
+					t.Fatalf("the state is %s, because %q", d.State, d.Why)
+				}
+			}
 		}
 	})
 }

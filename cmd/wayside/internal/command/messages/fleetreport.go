@@ -230,7 +230,7 @@ type deviceReport struct {
 	Record  *api.Record `json:"record"`
 
 	checked    bool // see consumers.covers
-	offline    bool // also if the state is conflict
+	offline    bool // also if the state is conflict or stopped
 	overdue    bool // three records are missing, also after a clean stop
 	stuck      bool // see device.isStuck
 	hasClients bool
@@ -342,10 +342,11 @@ func (d *device) assess(now, started time.Time, couldReport bool, c consumers) d
 
 	why := d.reasons(age)
 	switch {
-	case r.Stopped: // A restart or an update takes less than three intervals.
+	case r.Stopped: // A restart gets as much time as after a crash.
+		isGone := row.offline || overdue
 		row.State = stateStopped
-		row.Healthy = r.Health == api.HealthOK && row.Age != nil && !overdue
-		if overdue {
+		row.Healthy = r.Health == api.HealthOK && row.Age != nil && !isGone
+		if isGone {
 			why = slices.Insert(why, 0, "has not started again")
 		}
 	case row.offline:
@@ -580,10 +581,10 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	}
 }
 
-// countUnchecked returns the number of running gateways that a working --cloud-admin does not cover.
+// countUnchecked returns the number of gateways that a working --cloud-admin does not cover.
 func (r *fleetReport) countUnchecked() (n int) {
 	for _, d := range r.Devices {
-		if r.OfflineChecked && !d.checked && !d.Record.Stopped {
+		if r.OfflineChecked && !d.checked {
 			n++
 		}
 	}
