@@ -16,7 +16,7 @@ const freeSpace = "restore the consumer or the uplink, or raise the quota"
 // Every counter of lost messages, and every limit that stops delivery, belongs here.
 func (b *Broker) Health() edge.Problems {
 	var l edge.Problems
-	budget := b.quota.budget()
+	budget := b.quota.reportedBudget()
 	if budget.Failed != nil {
 		l.Add("storage_failed", edge.SeverityCritical,
 			"publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)

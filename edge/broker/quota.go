@@ -67,6 +67,21 @@ func (q *storeQuota) budget() *space.Budget {
 	return budget
 }
 
+// reportedBudget is like budget, for health and statistics. The store counts a drained backlog until its cursors are
+// saved, which can take over ten seconds, so a nearly full store is checked against the cursors in memory.
+func (q *storeQuota) reportedBudget() *space.Budget {
+	budget := q.budget()
+	if !space.NearlyFull(budget.BacklogBytes, budget.Capacity) {
+		return budget
+	}
+
+	if _, current := q.backlogs(); !space.NearlyFull(current, budget.Capacity) {
+		budget.BacklogBytes = current
+	}
+
+	return budget
+}
+
 // hasRoom reports whether the store certainly has room for size more bytes. It is cheaper than check.
 func (q *storeQuota) hasRoom(size int64) bool {
 	return q.stored.Load()+q.broker.env.UnstoredBytes()+size < q.roomUntil.Load()

@@ -49,7 +49,7 @@ func (b *Broker) CountSent(messages, bytes int64) { b.env.CountSent(messages, by
 
 // StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on
 // the disk.
-func (b *Broker) StoreStats() edge.StoreStats { return b.quota.budget().StoreStats }
+func (b *Broker) StoreStats() edge.StoreStats { return b.quota.reportedBudget().StoreStats }
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
 func (b *Broker) Totals(name edge.TopicName) topic.Totals {

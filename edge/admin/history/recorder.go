@@ -363,12 +363,14 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 	r.conditions = current
 }
 
-// Current returns the forecast and the recent rates, as of at most two seconds ago.
+// Current returns the forecast and the recent rates, as of at most two seconds ago. A full buffer is always
+// measured again.
 func (r *Recorder) Current() (Forecast, Rates) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if now := r.opts.Now(); now.Up-r.estimator.last.up >= maxSampleAge {
+	wasFull := r.last.FreeBytes == 0
+	if now := r.opts.Now(); wasFull || now.Up-r.estimator.last.up >= maxSampleAge {
 		r.sampleLocked(now)
 	}
 

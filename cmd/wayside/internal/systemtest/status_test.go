@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -201,5 +202,37 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 		"meter-11 -> acme/plant/pump-7-meter-11", "tasmota-", "memory ", "ROUTE ", "REJECTED",
 	} {
 		all.want(t, exit.Failure, detail, "uplink is offline")
+	}
+}
+
+// The store learns of the drain only when it saves the cursor, which a commit delay postpones.
+func TestStatusShowsNoFullBufferOnceTheBacklogHasDrained(t *testing.T) {
+	t.Parallel()
+
+	for _, whenFull := range []string{"hold", "drop-oldest"} {
+		t.Run(whenFull, func(t *testing.T) {
+			t.Parallel()
+			cloud := serve(t, t.TempDir())
+			b := serve(t, t.TempDir(), setFlags("storage.quota=1MiB", "storage.commit_delay=100ms", fastMaintenance,
+				"storage.when_full="+whenFull, "uplink.url="+cloud.url, "uplink.routes=[{from: in, to: out}]")...)
+			status := func() string { return run(t, "", "status", "--admin", b.admin).stdout }
+			run(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.OK, anything, anything)
+
+			p := newProducer(t, b.client(), producerOptions("in"))
+			publish(t, p, slices.Repeat([]string{strings.Repeat("x", 64<<10)}, 16)...)
+			cmdtest.Eventually(t, "a full buffer", func() bool {
+				if whenFull == "drop-oldest" {
+					publish(t, p, strings.Repeat("x", 64<<10))
+				}
+
+				return strings.Contains(status(), "FULL")
+			})
+
+			run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, anything, anything)
+			run(t, "", "uplink", "wait", "--admin", b.admin) // it fails after a loss
+			if got := status(); strings.Contains(got, "FULL") || strings.Contains(got, " quota_") {
+				t.Errorf("the backlog has drained, but:\n%s", got)
+			}
+		})
 	}
 }
