@@ -22,6 +22,7 @@ import (
 
 // What the original of a restored store has received since the backup, and has not forwarded, is lost with its card.
 // The gateway cannot know how much that was, so it tells each gap topic when the backup was taken and when it started.
+// If only the configuration was restored, the whole backlog of the original is lost, and there is no time of a backup.
 
 // restoreKeyPrefix begins the keys of the pendingRestore values in Options.Store. There can be several, because a
 // backup can include one.
@@ -31,7 +32,7 @@ const restoreKeyPrefix = "uplink/restored/"
 type pendingRestore struct {
 	ID      uint64          `json:"id"` // random; it makes the producer name unique
 	EdgeID  string          `json:"edge"`
-	Backup  time.Time       `json:"backup"`
+	Backup  time.Time       `json:"backup,omitzero"`
 	Started clock.Timestamp `json:"started"`
 	SentTo  []string        `json:"sentTo,omitempty"` // the gap topics that have the record
 }
@@ -40,13 +41,14 @@ type pendingRestore struct {
 type restoreRecord struct {
 	Edge    string    `json:"edge"`
 	Reason  string    `json:"reason"` // always "restored"
-	Backup  time.Time `json:"backup"`
+	Backup  time.Time `json:"backup,omitzero"`
 	Started time.Time `json:"started"`
 }
 
 // NoteRestore durably records that the store of b was restored from a backup of the given time, and has now started.
-// The next uplink that starts with routes tells the cloud. Only o.Store and o.EdgeID are used. A repeated call for one
-// backup changes nothing, unless the cloud has been told meanwhile. It blocks on the store.
+// The zero time means that a new store replaces a lost one. The next uplink that starts with routes tells the cloud.
+// Only o.Store and o.EdgeID are used. A repeated call for one backup changes nothing, unless the cloud has been told
+// meanwhile. It blocks on the store.
 func NoteRestore(ctx context.Context, b *broker.Broker, o Options, backup time.Time) error {
 	key := restoreKeyPrefix + strconv.FormatInt(backup.Unix(), 10)
 	if value, err := edge.GetValue(o.Store, key); value != nil || err != nil {
@@ -256,7 +258,7 @@ func (gr *gapReporter) sendRestore(r *pendingRestore, to edge.TopicName) bool {
 		return false
 	}
 
-	u.opts.Logger.Info("reported the restore to the cloud", "backup", record.Backup, "gap_topic", to.String())
+	u.opts.Logger.Info("reported the restore to the cloud", "record", string(payload), "gap_topic", to.String())
 
 	return true
 }

@@ -56,14 +56,14 @@ func (s *server) newUplink() (err error) {
 // noteRestore passes a restore on to the uplink, which tells the cloud. It does so even if the uplink is off, so that
 // the time is that of the first start.
 func (s *server) noteRestore() error {
-	backup := s.dataDir.UnreportedRestore()
-	if backup.IsZero() {
+	backup, exists := s.dataDir.UnreportedRestore()
+	if !exists {
 		return nil
 	}
 
 	err := uplink.NoteRestore(context.Background(), s.broker, uplink.Options{Store: s.store, EdgeID: s.edgeID}, backup)
 	if err == nil {
-		err = s.dataDir.SetUnreportedRestore(time.Time{})
+		err = s.dataDir.ClearUnreportedRestore()
 	}
 
 	if err != nil { // a full disk must not prevent a start

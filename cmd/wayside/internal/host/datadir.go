@@ -29,8 +29,9 @@ const HistoryFile = "wayside.history"
 // discardFile exists in the data directory from wayside restore --discard-queued until a start has done that.
 const discardFile = "wayside.discard-queued"
 
-// unreportedRestoreFile has the time of the backup, from wayside restore until a start has noted it in the store. The
-// store's own record of that time is deleted too early for this, when the store opens.
+// unreportedRestoreFile exists from wayside restore until a start has noted that in the store. It has the time of the
+// backup, or is empty if no data was restored. The store's own record of that time is deleted too early for this, when
+// the store opens.
 const unreportedRestoreFile = "wayside.report-restore"
 
 // DataDir describes a data directory, which need not exist yet.
@@ -500,16 +501,27 @@ func (d *DataDir) DiscardsQueued() bool {
 // SetDiscardQueued durably sets the result of DiscardsQueued.
 func (d *DataDir) SetDiscardQueued(discard bool) error { return d.setMarker(discardFile, discard, "") }
 
-// UnreportedRestore returns the time of the backup that a restore has left for the uplink to report, or the zero time.
-func (d *DataDir) UnreportedRestore() time.Time {
-	text, _ := os.ReadFile(filepath.Join(d.Path, unreportedRestoreFile)) // the file exists only after a restore
-	backup, _ := time.Parse(time.RFC3339, string(text))
-	return backup
+// UnreportedRestore reports whether a restore is left for the uplink to report. backup is the time of the restored
+// data, or zero if there was none.
+func (d *DataDir) UnreportedRestore() (backup time.Time, exists bool) {
+	text, err := os.ReadFile(filepath.Join(d.Path, unreportedRestoreFile))
+	backup, _ = time.Parse(time.RFC3339, string(text))
+	return backup, err == nil
 }
 
-// SetUnreportedRestore durably sets the result of UnreportedRestore.
+// SetUnreportedRestore durably makes UnreportedRestore report a restore. backup may be zero.
 func (d *DataDir) SetUnreportedRestore(backup time.Time) error {
-	return d.setMarker(unreportedRestoreFile, !backup.IsZero(), backup.UTC().Format(time.RFC3339))
+	text := ""
+	if !backup.IsZero() {
+		text = backup.UTC().Format(time.RFC3339)
+	}
+
+	return d.setMarker(unreportedRestoreFile, true, text)
+}
+
+// ClearUnreportedRestore durably undoes SetUnreportedRestore.
+func (d *DataDir) ClearUnreportedRestore() error {
+	return d.setMarker(unreportedRestoreFile, false, "")
 }
 
 // setMarker durably replaces a file in the directory by one with the given content, or removes it.

@@ -246,6 +246,75 @@ func TestBackupOfOnlyTheConfigurationRestoresNoData(t *testing.T) {
 	}
 }
 
+func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
+	t.Parallel()
+
+	for name, c := range map[string]struct{ hasStore, hasTopic, isRunning bool }{
+		"no store":                   {},
+		"a new installation":         {hasStore: true},
+		"a running new installation": {hasStore: true, isRunning: true},
+		"the gateway's store":        {hasStore: true, hasTopic: true},
+		"the running gateway":        {hasStore: true, hasTopic: true, isRunning: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cloud := serve(t, t.TempDir())
+			gaps := newConsumer(t, cloud.client(), "wayside.gaps", "loader")
+
+			dir := t.TempDir()
+			data := filepath.Join(dir, "data")
+			archive := filepath.Join(t.TempDir(), "b.tar")
+			file := writeInto(t, dir, "wayside.yaml", "edge: {id: pump-7}\nstorage: {path: "+data+"}\n"+
+				"uplink: {url: \""+cloud.url+"\", routes: [{from: in, to: out}]}\n")
+			serve(t, data).stop()
+			run(t, "", "backup", archive, "-c", file, "--only", "config").want(t, exit.OK, anything, "")
+			if err := os.RemoveAll(dir); err != nil {
+				t.Fatal(err)
+			}
+
+			var earlier *testBroker
+			if c.hasStore {
+				if err := os.Mkdir(dir, 0o700); err != nil {
+					t.Fatal(err)
+				}
+
+				earlier = serve(t, data)
+				if c.hasTopic {
+					createSubscription(t, earlier, "in", "display")
+				}
+
+				if !c.isRunning {
+					earlier.stop()
+				}
+			}
+
+			run(t, "", "restore", archive, "--dir", dir).want(t, exit.OK, anything, "")
+			if c.isRunning {
+				earlier.stop()
+			}
+
+			for range 2 {
+				b := serve(t, data, "-c", file)
+				run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, anything, anything)
+				b.wantHealth()
+				b.stop()
+			}
+
+			publish(t, newProducer(t, cloud.client(), producerOptions("wayside.gaps")), "end")
+			if !c.hasTopic {
+				const start = `{"edge":"pump-7","reason":"restored","started":"`
+				if got := receive(t, gaps, 1)[0]; !strings.HasPrefix(got, start) {
+					t.Fatalf("got %s, want the record of a restore without a backup", got)
+				}
+			}
+
+			if got := receive(t, gaps, 1)[0]; got != "end" {
+				t.Errorf("got the unexpected record %s", got)
+			}
+		})
+	}
+}
+
 func TestRestoreLeavesExactlyTheDropInsOfItsBackup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -191,3 +191,53 @@ func TestCommandsAreNotCountedAsInputFromSensors(t *testing.T) {
 		t.Errorf("the history has %d messages, want the 2 readings", in)
 	}
 }
+
+func TestCommandThatTheFilterRejectsWarnsUntilOneIsAccepted(t *testing.T) {
+	skipIfShort(t) // commands wait for the sensors after a start
+	t.Parallel()
+	cloud := serve(t, t.TempDir())
+	dir := t.TempDir()
+	startGateway := func(filter string) *testBroker {
+		return serve(t, dir, setFlags("edge.id=pump-7", "listen.mqtt=127.0.0.1:0", "uplink.url="+cloud.url,
+			`uplink.downlinks=[{from: own, mqtt: "`+filter+`", start: earliest},
+				{from: all, mqtt: "all/#", start: earliest}]`)...)
+	}
+	send := func(topic, key string) {
+		run(t, "", "produce", topic, "--key", key, "-m", "on", "--url", cloud.url).want(t, exit.OK, anything, anything)
+	}
+
+	b := startGateway("cmd/#")
+	send("own", "cmnd/pump")
+	b.waitFor("the dead letter", func() bool { return b.downlinkTotals().DeadLetters == 1 })
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, `matches "cmd/#"`, anything)
+
+	send("all", "all/interval")
+	b.waitFor("the command of the other downlink", func() bool { return b.downlinkTotals().Received == 1 })
+	b.wantHealth("downlink_dead_letters")
+
+	send("own", "cmd/pump")
+	b.wantHealth()
+
+	send("own", "cmnd/pump")
+	b.wantHealth("downlink_dead_letters")
+
+	// Neither a restart nor an edit proves that commands arrive, but a retried dead letter does.
+	b.stop()
+	b = startGateway("cmnd/#")
+	b.wantHealth("downlink_dead_letters")
+	run(t, "", "uplink", "dlq", "retry", "--all", "--admin", b.admin).want(t, exit.OK, anything, anything)
+	b.wantHealth()
+}
+
+// downlinkTotals returns the received messages and the dead letters of all downlinks.
+func (b *testBroker) downlinkTotals() (sum api.DownlinkStatus) {
+	var status api.Status
+	statusSection(b.t, b, "uplink", &status)
+
+	for _, d := range status.Downlinks {
+		sum.Received += d.Received
+		sum.DeadLetters += d.DeadLetters
+	}
+
+	return sum
+}

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,7 @@ import (
 
 	"wayside/boltstore"
 	"wayside/boltstore/fsck"
+	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
@@ -91,7 +93,7 @@ func (r *restore) restoresConfig() bool { return r.only != onlyData && len(r.arc
 
 // plan chooses the files to write, or returns why the restore must not begin. It changes nothing. What a new
 // installation has needs no --force: the default configuration, and a store without topics.
-func (r *restore) plan() error {
+func (r *restore) plan(ctx context.Context) error {
 	if !r.archive.hasData {
 		if r.only == onlyData {
 			return exit.New(exit.Failure, "cannot use the backup", r.file, "it has only the configuration"+unchanged)
@@ -123,7 +125,7 @@ func (r *restore) plan() error {
 		overwritten = append(overwritten, t.path+" (not in the backup, so it would be removed)")
 	}
 
-	contents, err := r.planData()
+	contents, err := r.planData(ctx)
 	if err != nil {
 		return err
 	}
@@ -347,11 +349,7 @@ func (r *restore) checkOutside(files []file) error {
 }
 
 // planData checks the data directory, and describes the store that would be replaced. That is "" for an empty one.
-func (r *restore) planData() (contents string, err error) {
-	if r.only == onlyConfig {
-		return "", nil
-	}
-
+func (r *restore) planData(ctx context.Context) (contents string, err error) {
 	dir := r.dataDir()
 	if err := host.CheckVolume(dir); err != nil {
 		return "", err
@@ -359,7 +357,19 @@ func (r *restore) planData() (contents string, err error) {
 
 	entries, err := os.ReadDir(dir)
 	r.adoptDataDir = !slices.ContainsFunc(entries, isForeign)
-	if errors.Is(err, fs.ErrNotExist) {
+	isMissing := errors.Is(err, fs.ErrNotExist)
+
+	if r.only == onlyConfig {
+		r.isNewCard = isMissing || isUnused(ctx, dir)
+		if r.isNewCard {
+			r.notes.WriteString("\nThe data directory has no messages. The gateway will tell the cloud that " +
+				"readings from before its next start can be missing.\n")
+		}
+
+		return "", nil
+	}
+
+	if isMissing {
 		return "", nil
 	}
 
@@ -368,6 +378,17 @@ func (r *restore) planData() (contents string, err error) {
 	}
 
 	return describeContents(dir), nil
+}
+
+// isUnused reports whether a data directory has no store, or that of a new installation, whose broker may be running.
+func isUnused(ctx context.Context, path string) bool {
+	if dir := (host.DataDir{Path: path}); !dir.InUse() {
+		return describeContents(path) == ""
+	}
+
+	status, _, err := adminclient.NewLocal(host.SocketPath(path)).Status(ctx)
+
+	return err == nil && status.Topics.Count == 0
 }
 
 // isForeign reports whether an entry of a data directory is neither from Wayside nor from a new file system.

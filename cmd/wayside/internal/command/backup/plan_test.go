@@ -16,7 +16,7 @@ func TestSharedDataDirectoryKeepsItsOwner(t *testing.T) {
 		}
 
 		r := &restore{restoreOptions: restoreOptions{data: dir}}
-		if _, err := r.planData(); r.adoptDataDir != want {
+		if _, err := r.planData(t.Context()); r.adoptDataDir != want {
 			t.Errorf("beside %s: adoptDataDir is %t, want %t; error: %v", neighbor, r.adoptDataDir, want, err)
 		}
 	}

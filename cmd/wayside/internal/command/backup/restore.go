@@ -67,7 +67,7 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 		}
 
 		r := &restore{restoreOptions: o, env: env, archive: a}
-		if err := r.plan(); err != nil {
+		if err := r.plan(ctx); err != nil {
 			return err
 		}
 
@@ -88,6 +88,7 @@ type restore struct {
 	targets      []target        // the files to write; the configuration is last
 	removals     []target        // the drop-ins that the archive lacks; they have no header or content
 	adoptDataDir bool            // the data directory is Wayside's alone, so its owner may be corrected
+	isNewCard    bool            // only the configuration is restored, and the gateway's store is not there
 	notes        strings.Builder // printed after a success
 	unknownOwner string          // a user and group of the archive that this system lacks
 
@@ -151,6 +152,10 @@ func (r *restore) write(ctx context.Context) error {
 	}
 
 	if r.only == onlyConfig {
+		if err := r.markNewCard(); err != nil {
+			return err
+		}
+
 		r.replacing = true
 		return r.commitFiles()
 	}
@@ -179,6 +184,26 @@ func (r *restore) write(ctx context.Context) error {
 	}
 
 	return dir.PreserveOwner(func() error { return boltstore.Restore(dir.Path, r.archive.Time, source, hooks) })
+}
+
+// markNewCard makes the next start tell the cloud that the gateway's store is lost, if it is.
+func (r *restore) markNewCard() error {
+	if !r.isNewCard {
+		return nil
+	}
+
+	dir := host.DataDir{Path: r.dataDir()}
+	if err := r.makeDirs(dir.Path); err != nil {
+		return err
+	}
+
+	r.undo = append(r.undo, func() {
+		if !r.replacing {
+			_ = dir.ClearUnreportedRestore() // best effort
+		}
+	})
+
+	return errors.Join(dir.SetUnreportedRestore(time.Time{}), r.giveDataDirToOwner())
 }
 
 // describeStore notes the messages that the store in dir will repeat. It fails if this build cannot read that store.
@@ -265,12 +290,19 @@ func (r *restore) finishDataDir() error {
 		return err
 	}
 
-	if info, err := os.Stat(dir.Path); err == nil && r.adoptDataDir && belongsTo(info, 0, -1) {
-		uid, gid := r.ownerOf(r.archive.owner)
-		if err := os.Chown(dir.Path, uid, gid); err != nil {
-			return err
-		}
+	if err := r.giveDataDirToOwner(); err != nil {
+		return err
 	}
 
 	return dir.GiveStoreToOwner()
+}
+
+// giveDataDirToOwner gives a data directory that belongs to root to its owner in the archive.
+func (r *restore) giveDataDirToOwner() error {
+	if info, err := os.Stat(r.dataDir()); err == nil && r.adoptDataDir && belongsTo(info, 0, -1) {
+		uid, gid := r.ownerOf(r.archive.owner)
+		return os.Chown(r.dataDir(), uid, gid)
+	}
+
+	return nil
 }
