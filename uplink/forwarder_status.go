@@ -224,7 +224,22 @@ func (re *reporter) countFinished(b *batch) {
 func (re *reporter) countRepeated(n uint64, reason string) {
 	if n > 0 {
 		re.counters.Update(func(total *api.TopicCounters) { total.Repeated += int64(n) })
+		re.link.otherRepeats.Add(int64(n))
 		re.logger().Warn("unconfirmed messages are delivered at least once", "messages", n, "reason", reason)
+	}
+}
+
+// countInheritedBacklog is like countRepeated for the n messages that a cursor finds in doubt when it starts over.
+func (re *reporter) countInheritedBacklog(n uint64) {
+	if !re.link.followsRestore {
+		re.countRepeated(n, "the store was restored, copied or repaired, or the state of the cursor is damaged")
+		return
+	}
+
+	if n > 0 {
+		re.counters.Update(func(total *api.TopicCounters) { total.Repeated += int64(n) })
+		re.link.expectedRepeats.Add(int64(n))
+		re.logger().Info("the backlog of the restored backup is delivered at least once", "messages", n)
 	}
 }
 
@@ -294,7 +309,7 @@ func (re *reporter) status() TopicStatus {
 	t.dedup = snap.dedup
 	t.TopicCounters = re.counters.Load()
 	t.Repeated = int64(snap.repeated) // the cursor keeps it across restarts
-	t.Repeated += re.up.copiers.repeated.Of(re.name)
+	t.Repeated += re.up.copiers.repeated.Of(re.name) + re.up.copiers.expected.Of(re.name)
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = re.counters.alteredBy[a].Load()
 	}

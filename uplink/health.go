@@ -15,18 +15,19 @@ import (
 // that fell and rose again after an edit would be taken for a new incident.
 type incidents struct {
 	deadLetters, altered, unverified, repeated, nameConflicts, unreadable int64
+	expectedRepeats                                                       int64 // those after a restore, which repeated omits
 	missing                                                               [edge.NumDropReasons]int64
 }
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
-	sum.repeated = u.formerRepeats
+	sum.repeated = u.otherRepeats.Load() + u.copiers.repeated.Total()
+	sum.expectedRepeats = u.expectedRepeats.Load() + u.copiers.expected.Total()
 	sum.nameConflicts = u.singleConflicts
 	for _, c := range u.totals {
 		total := c.Load()
 		sum.deadLetters += total.DeadLetters
 		sum.altered += min(total.Altered, c.changedFields()) // a message can have several
 		sum.unverified += c.alteredBy[AlteredUnverifiedTime].Load()
-		sum.repeated += total.Repeated
 		sum.nameConflicts += total.NameConflicts
 		for reason, n := range c.missing {
 			sum.missing[reason] += n
@@ -87,6 +88,8 @@ func (s *Status) Problems() edge.Problems {
 		"forwarded with the mark unverified-time, because NTP had not set the clock")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
+	problems.AddIncident("uplink_possible_duplicates/restore", edge.SeverityInfo, s.incidents.expectedRepeats,
+		"message", "of the restored backup may reach the cloud twice, with the same ID")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,
 		s.incidents.nameConflicts, "producer conflict",
 		"in the cloud, caused by "+conflictCauses+"; give each gateway its own edge.id, and revoke stolen tokens")

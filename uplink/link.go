@@ -40,6 +40,11 @@ type link struct {
 	succeeded chan struct{} // capacity one: a topic got its first receipt, or its first after a failure
 	lastError atomic.Pointer[LastError]
 	forwarded atomic.Int64 // see Uplink.Forwarded
+
+	// followsRestore means that the store comes from a backup, so its backlog is expected to repeat. Start sets it.
+	followsRestore bool
+	// These count the messages that the forwarders may send twice, because of that restore or for any other reason.
+	expectedRepeats, otherRepeats atomic.Int64
 }
 
 func (l *link) stopping() bool { return l.run.Err() != nil }

@@ -169,7 +169,6 @@ func (u *Uplink) Status() Status {
 	u.mu.Unlock()
 	st.SaveableBytes = u.copiers.saveable.Load()
 	st.incidents.unreadable = u.copiers.unreadable.Load()
-	st.incidents.repeated += u.copiers.repeated.Total()
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		t.Namespace = t.name.NamespaceName()

@@ -378,10 +378,8 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 	})
 
 	// The backlog of the backup is sent again. It is empty only if the backup fell between two readings.
-	s.settle("a restore", "uplink_possible_duplicates", "the store was restored", "from before a restore")
+	s.settle("a restore")
 	counted := s.countedRepeats()
-	s.run("status", "acknowledge")
-	s.check("the acknowledgement of the repeats")
 	want(t, "the restore in the history",
 		strings.Contains(strings.ToLower(s.run("history")), "restored from the backup"), true)
 	s.restart(func() {})

@@ -315,6 +315,46 @@ func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
 	}
 }
 
+func TestExpectedRepeatsOfARestoreLeaveTheGatewayHealthy(t *testing.T) {
+	t.Parallel()
+	cloud := serve(t, t.TempDir())
+	settings := setFlags("edge.id=pump-7", "listen.mqtt=127.0.0.1:0", "uplink.url="+cloud.url,
+		`uplink.routes=[{from: in, to: out}, {mqtt: "home/#", to: readings}]`)
+	original := t.TempDir()
+	archive := filepath.Join(t.TempDir(), "b.tar")
+
+	b := serve(t, original, settings...)
+	run(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.OK, anything, anything)
+	run(t, "1\n2\n", "produce", "in", "--url", b.url).want(t, exit.OK, "2 confirmed", "")
+	run(t, "3\n", "produce", "mqtt", "--key", "home/boiler", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+	b.stop()
+	run(t, "", "backup", archive, "--data", original).want(t, exit.OK, anything, anything)
+
+	forward := func(dir string) *testBroker {
+		b := serve(t, dir, settings...)
+		run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, anything, anything)
+		run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, anything, anything)
+
+		return b
+	}
+
+	for _, startsWithoutUplink := range []bool{false, true} {
+		restored := t.TempDir()
+		run(t, "", "restore", archive, "--data", restored).want(t, exit.OK, anything, anything)
+		if startsWithoutUplink {
+			serve(t, restored, setFlags("edge.id=pump-7")...).stop()
+		}
+
+		b = forward(restored)
+		run(t, "", "status", "--json", "--admin", b.admin).want(t, exit.OK,
+			`"code":"uplink_possible_duplicates","severity":"info","message":"3 messages`, "")
+		b.stop()
+	}
+
+	// Nobody has announced a copy, and its original may still run.
+	forward(crashImage(t, original)).wantHealth("uplink_possible_duplicates")
+}
+
 func TestRestoreLeavesExactlyTheDropInsOfItsBackup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
