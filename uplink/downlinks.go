@@ -19,6 +19,8 @@ type downlinkSet struct {
 	current  []*runningDownlink // in the order of the configuration; the slice is replaced, never modified
 	stopping []*runningDownlink // removed or changed by a reload, and still storing their last entries
 	stopped  api.DownlinkStatus // the incidents of the workers that have ended
+
+	rejections downlink.Rejections
 }
 
 type runningDownlink struct {
@@ -68,6 +70,19 @@ func (u *Uplink) Subscribed() (topics []string) {
 	}
 
 	return topics
+}
+
+// HasIncidentEnded reports whether an incident of Status.Problems, of this or an earlier process, no longer needs a
+// person. That is true of rejected commands once their downlink has accepted one, or is removed. u may be nil.
+func (u *Uplink) HasIncidentEnded(code, reason string) bool {
+	id, isRejection := strings.CutPrefix(code+"/"+reason, rejectionIncident)
+	if !isRejection || u == nil {
+		return isRejection
+	}
+
+	hasID := func(d *route.DownlinkRule) bool { return d.MQTT != "" && downlink.RejectionID(d) == id }
+
+	return u.downlinks.rejections.HasEnded(id) || !slices.ContainsFunc(u.downlinks.rules(), hasID)
 }
 
 // incidents returns the sums of the counters for health since the start, including those of removed downlinks.

@@ -100,9 +100,7 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("downlink_dead_letters", edge.SeverityError,
 		down.DeadLetters-down.InvalidCommands, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
-	problems.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, down.InvalidCommands, "command",
-		"dead-lettered as invalid, for example because the key and the downlink's filter do not match; "+
-			"see wayside uplink dlq list")
+	s.addInvalidCommands(&problems)
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	problems.AddIncident("downlink_position_unknown", edge.SeverityWarning, down.UnknownPositions, "downlink position",
@@ -111,6 +109,24 @@ func (s *Status) Problems() edge.Problems {
 		"not read again in full after the restore, so retained commands can be stale; send the current ones again")
 
 	return problems
+}
+
+// rejectionIncident, followed by a downlink.RejectionID, is the code and the reason of a downlink's rejected commands.
+const rejectionIncident = "downlink_dead_letters/filter "
+
+// addInvalidCommands adds the commands that were dead-lettered. A rejection by the filter is a warning, because a
+// mistyped filter rejects every command; see Uplink.HasIncidentEnded.
+func (s *Status) addInvalidCommands(problems *edge.Problems) {
+	var others int64
+	for _, r := range s.rejections {
+		others += r.Invalid
+		problems.AddIncident(rejectionIncident+r.ID, edge.SeverityWarning, r.Commands, "command",
+			fmt.Sprintf("from %s dead-lettered (latest: %s); "+
+				"correct the downlink's mqtt filter or the sender, and see wayside uplink dlq list", r.Source, r.Reason))
+	}
+
+	problems.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, others, "command",
+		"dead-lettered as invalid, for example because of an MQTT property; see wayside uplink dlq list")
 }
 
 // ReasonCode classifies Reason as one of a fixed set of words, for use as a metric label.

@@ -10,6 +10,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/downlink"
 	"wayside/uplink/internal/route"
 )
 
@@ -59,7 +60,8 @@ type Status struct {
 	restricted        string             // why the data cap or schedule blocks the link, or ""
 	capReached        bool               // the data cap blocks the link
 	downlinkIncidents api.DownlinkStatus // see downlinkSet.incidents
-	reserved          string             // why the rest of the data cap is not for a waiting downlink, or ""
+	rejections        []downlink.Rejection
+	reserved          string // why the rest of the data cap is not for a waiting downlink, or ""
 }
 
 // LastError describes a failure of a topic or downlink.
@@ -193,6 +195,7 @@ func (u *Uplink) Status() Status {
 	}
 
 	st.downlinkIncidents = u.downlinks.incidents()
+	st.rejections = u.downlinks.rejections.All()
 	for _, w := range u.downlinks.workers() {
 		d := w.Status()
 		if d.Reason != "" && d.Reason == u.dataCap.NormalBlocked() {

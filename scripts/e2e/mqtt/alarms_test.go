@@ -50,15 +50,16 @@ func (s *site) wantOnlyInfo(code string) {
 	s.t.Helper()
 
 	var record api.Record
-	harness.Eventually(s.t, "a status record with "+code, func() bool {
+	harness.Eventually(s.t, "a status record with "+code+" as info", func() bool {
 		c := s.connect()
 		defer c.Close()
 
 		c.Subscribe("$SYS/wayside/status", 0)
+		record = api.Record{}
 		harness.Must(s.t, json.Unmarshal([]byte(c.Receive().Payload), &record))
 		time.Sleep(200 * time.Millisecond)
 
-		return slices.Contains(record.Problems, code)
+		return slices.Contains(record.Problems, code) && !record.Degrades(code)
 	})
 
 	severities, _ := s.health(code)
@@ -132,7 +133,7 @@ func TestBuiltRuleThatFailsAtEachOfItsRareResultsWarns(t *testing.T) {
 	s.awaitSeverities("rule_rejected", "warning info")
 }
 
-func TestBuiltMistypedCommandRaisesNoAlarm(t *testing.T) {
+func TestBuiltMistypedCommandWarnsUntilTheNextIsAccepted(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, homeRoute+"\n  downlinks: [{from: commands, mqtt: cmnd/#, start: earliest}]")
 
@@ -142,6 +143,10 @@ func TestBuiltMistypedCommandRaisesNoAlarm(t *testing.T) {
 		return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 1
 	})
 
+	s.awaitSeverities("downlink_dead_letters", "warning")
+
+	sendPulsar(t, producer, &pulsar.ProducerMessage{Key: "cmnd/plug", Payload: []byte("on")})
+	s.awaitSeverities("downlink_dead_letters", "info")
 	s.wantOnlyInfo("downlink_dead_letters")
 	want(t, "the dead letter", strings.Contains(s.run("uplink", "dlq", "list"), "cmd/plug"), true)
 }

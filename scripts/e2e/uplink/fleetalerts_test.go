@@ -239,9 +239,18 @@ func (f *monitoredFleet) causeHarmlessEvents(g *monitoredGateway) {
 	c.Publish(mqtttest.Packet{Topic: "tele/boiler/SENSOR", Retain: true, QoS: 1})
 	c.Publish(mqtttest.Packet{Topic: "tele/freezer/SENSOR", Payload: "nan", QoS: 1})
 
-	// A command to all gateways has a mistyped key.
-	f.runAs("ops", "pub", f.tenant+"/commands/all", "--key", "al/interval", "-m", "60").Want(t, harness.ExitOK,
-		harness.Any, harness.Any)
+	// A command to all gateways has a mistyped key, and is sent again. One batch has both, so that the warning
+	// ends at once.
+	commands := harness.NewProducer(t, harness.NewClient(t, f.cloud.URL), pulsar.ProducerOptions{
+		Topic:                   f.tenant + "/commands/all",
+		BatchingMaxPublishDelay: time.Hour,
+	})
+	for _, key := range []string{"al/interval", "all/interval"} {
+		commands.SendAsync(t.Context(), &pulsar.ProducerMessage{Key: key, Payload: []byte("60")},
+			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+	}
+
+	harness.Must(t, commands.FlushWithCtx(t.Context()))
 
 	// Sensors miss their keepalive.
 	var sleepers []*mqtttest.Client
@@ -254,7 +263,7 @@ func (f *monitoredFleet) causeHarmlessEvents(g *monitoredGateway) {
 		sleeper.ExpectClosed()
 	}
 
-	f.prometheus.Await(`count(wayside_fleet_gateway_problem{code="downlink_dead_letters"}) == 3`)
+	f.prometheus.Await(`count(wayside_fleet_gateway_problem{code="downlink_dead_letters",degrades="false"}) == 3`)
 	f.prometheus.Await(`wayside_fleet_gateway_problem{code="rule_rejected"}`)
 	f.prometheus.Await(`wayside_fleet_gateway_problem{code="mqtt_not_delivered"}`)
 	f.prometheus.Await(fmt.Sprintf(`time() - max(wayside_fleet_gateway_record_age_seconds) > %d`, time.Now().Unix()+5))

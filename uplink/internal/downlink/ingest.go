@@ -301,12 +301,14 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 		messages:   1,
 		deadLetter: in.schema.refusal,
 	}
-	if reason := in.worker.cfg.prepareForMQTT(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
+	reason, byFilter := in.worker.cfg.prepareForMQTT(in.worker.rule.MQTT, meta)
+	if reason != "" && e.deadLetter == "" {
 		e.topic = in.worker.rule.DeadLetterTopic
 		e.deadLetter = reason
 		meta.SchemaVersion = nil
 		meta.Properties = append(meta.Properties, in.deadLetterProperties(reason)...)
 		e.invalidCommand = true
+		e.rejected = byFilter && !in.retainedOnly // a replay leaves out most of the later commands
 	}
 
 	if meta.GetNumChunksFromMsg() > 1 {
@@ -376,6 +378,7 @@ type localEntry struct {
 	deadLetter string // the reason, "" for none
 
 	invalidCommand bool // see api.DownlinkStatus.InvalidCommands
+	rejected       bool // it counts as a Rejection too
 }
 
 // fits reports whether local consumers can receive an entry.
@@ -497,6 +500,9 @@ func (in *ingestion) publish(e localEntry) error {
 		noSchema:   in.schema.missing,
 	}
 	result.invalidCommand = e.invalidCommand
+	result.rejected = e.rejected
+	w.published++
+	result.number = w.published
 	in.entry.refs++
 	w.inFlight++
 	w.inFlightBytes += result.bytes

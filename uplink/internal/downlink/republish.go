@@ -33,11 +33,14 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 	})
 	from, _ := edge.ParseTopicName(e.Info["topic"])
 	base, _ := from.Partition()
+	var accepting []*route.DownlinkRule
 	for _, d := range downlinks {
 		if (d.Source == from || d.Source == base) && d.Target == to {
-			if reason := c.prepareForMQTT(d.MQTT, meta); reason != "" {
+			if reason, _ := c.prepareForMQTT(d.MQTT, meta); reason != "" {
 				return api.RequestErrorf("%s", reason)
 			}
+
+			accepting = append(accepting, d)
 		}
 	}
 
@@ -61,6 +64,10 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 	meta.SequenceId = proto.Uint64(0)
 	if err := c.publishOnce(ctx, to, name, meta, e.Payload); err != nil {
 		return api.RequestErrorf("%v", err)
+	}
+
+	for _, d := range accepting {
+		c.Rejections.update(d, func(r *Rejection) { r.hasEnded = true })
 	}
 
 	return nil

@@ -77,14 +77,14 @@ func (c *Config) isReadyForMQTT(f filter.List, s *wire.SingleMessage) bool {
 }
 
 // prepareForMQTT gives a single message its MQTT topic name, or returns why MQTT subscribers cannot receive it.
-// It does nothing if f is "".
-func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (refusal string) {
+// byFilter means that its key is the cause. It does nothing if f is "".
+func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (refusal string, byFilter bool) {
 	if f == "" {
-		return ""
+		return "", false
 	}
 
 	if reason := setMQTTName(f, meta); reason != "" {
-		return reason
+		return reason, true
 	}
 
 	properties := make([]wire.Property, len(meta.Properties))
@@ -93,10 +93,10 @@ func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (
 	}
 
 	if err := c.CheckMQTT(meta.GetPartitionKey(), properties); err != nil {
-		return fmt.Sprintf("%v; correct the message and send it again", err)
+		return fmt.Sprintf("%v; correct the message and send it again", err), false
 	}
 
-	return ""
+	return "", false
 }
 
 // setMQTTName makes the key of a single message an MQTT topic name that matches f, or returns why it has none.

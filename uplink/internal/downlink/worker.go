@@ -50,6 +50,7 @@ type Config struct {
 
 	SensorsReady <-chan struct{}
 	CheckMQTT    func(name string, properties []wire.Property) error
+	Rejections   *Rejections
 
 	EdgeID         string
 	MaxMessageSize int
@@ -88,6 +89,9 @@ type Worker struct {
 	inFlight, inFlightBytes int // local entries that are published and not yet durable
 	storeErr                error
 
+	published     uint64 // the number of local entries so far
+	latestCommand uint64 // the number of the last one that the MQTT filter has accepted or rejected
+
 	lastLogged map[string]time.Time // the key is the log message; see logLimited
 
 	wake      chan struct{} // capacity one: results is not empty
@@ -114,6 +118,8 @@ type publishResult struct {
 	bytes          int    // the size of the local entry
 	deadLetter     string // the reason, "" for an entry on the target topic
 	invalidCommand bool   // see api.DownlinkStatus.InvalidCommands
+	rejected       bool   // it counts as a Rejection too
+	number         uint64 // see Worker.published
 	noSchema       bool   // the cloud does not have the entry's schema version
 	duplicate      bool
 	err            error
@@ -664,6 +670,8 @@ func (w *Worker) count(change func(*api.DownlinkStatus)) {
 
 // record counts a local entry that is durable.
 func (w *Worker) record(result *publishResult) {
+	w.recordCommand(result)
+
 	n := int64(result.messages)
 	w.count(func(s *api.DownlinkStatus) {
 		switch {
@@ -689,7 +697,10 @@ func (w *Worker) record(result *publishResult) {
 	case result.deadLetter != "":
 		level := slog.LevelError
 		message := "downlink dead-lettered a cloud entry"
-		if result.invalidCommand {
+		if result.rejected {
+			level = slog.LevelWarn
+			message = "downlink dead-lettered a command that its filter rejects"
+		} else if result.invalidCommand {
 			level = slog.LevelInfo
 			message = "downlink dead-lettered a cloud entry with an invalid command"
 		}
@@ -702,6 +713,33 @@ func (w *Worker) record(result *publishResult) {
 			"downlink stored a message without its schema version, which the cloud does not have",
 			"entry", result.entry.id.String(), "total", w.Status().WithoutSchema)
 	}
+}
+
+// recordCommand updates the Rejection of an MQTT downlink. Accepted and rejected commands go to different topics, so
+// their results need not arrive in order.
+func (w *Worker) recordCommand(result *publishResult) {
+	accepted := w.rule.MQTT != "" && result.deadLetter == ""
+	switch {
+	case result.duplicate:
+		return
+	case result.invalidCommand && !result.rejected:
+		w.cfg.Rejections.update(w.rule, func(r *Rejection) { r.Invalid += int64(result.messages) })
+		return
+	case !accepted && !result.rejected:
+		return
+	}
+
+	w.latestCommand = max(w.latestCommand, result.number)
+	w.cfg.Rejections.update(w.rule, func(r *Rejection) {
+		if result.rejected {
+			r.Commands += int64(result.messages)
+			r.Reason = result.deadLetter
+		}
+
+		if result.number == w.latestCommand {
+			r.hasEnded = accepted
+		}
+	})
 }
 
 // recordOwn counts messages that were skipped to prevent a loop.

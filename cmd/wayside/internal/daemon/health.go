@@ -177,6 +177,8 @@ type healthMonitor struct {
 	sendsRecords bool // status records are on
 	// onAcknowledge clears and returns the conditions that an operator can accept. It may be nil.
 	onAcknowledge func() edge.Problems
+	// hasEnded reports whether an incident no longer needs a person, which lowers it to info. It may be nil.
+	hasEnded func(code, reason string) bool
 
 	lossGrew atomic.Bool // the count of a loss has grown since run last saved
 
@@ -205,6 +207,7 @@ func (s *server) startHealthMonitor() error {
 	m.uptime = func() time.Duration { return time.Since(s.started) }
 	m.sendsRecords = s.sendsRecords()
 	m.onAcknowledge = s.acceptRouteEdits
+	m.hasEnded = s.uplink.HasIncidentEnded
 	if s.uplink != nil {
 		m.inherited = s.uplink.InheritedLosses()
 	}
@@ -381,6 +384,12 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 	}
 
 	m.counters = counters
+
+	for i := range m.incidents {
+		if in := &m.incidents[i]; m.hasEnded != nil && m.hasEnded(in.Code, in.Reason) {
+			in.Severity = edge.SeverityInfo
+		}
+	}
 
 	return conditions
 }

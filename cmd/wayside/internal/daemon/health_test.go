@@ -169,6 +169,29 @@ func TestLossBecomesInfoThreeDaysAfterItIsReported(t *testing.T) {
 	after(time.Minute, "ok", 0)
 }
 
+func TestRejectedCommandWarnsForADayOfRunningTime(t *testing.T) {
+	store := edgetest.NewMemStore()
+	var reported edge.Problems
+	reported.AddIncident("downlink_dead_letters/filter a", edge.SeverityWarning, 1, "command", "rejected")
+	loadMonitor(store, &reported).Problems()
+
+	var up time.Duration
+	m := loadMonitor(store, new(edge.Problems))
+	m.hasEnded = func(string, string) bool { return false }
+	m.uptime = func() time.Duration { return up }
+	m.now = func() time.Time { return time.Now().AddDate(1, 0, 0) }
+
+	for _, step := range []struct {
+		up   time.Duration
+		want string
+	}{{0, "warning"}, {24*time.Hour - time.Minute, "warning"}, {24 * time.Hour, "ok"}} {
+		up = step.up
+		if got := healthRecord(m.Problems()).Health; got != step.want {
+			t.Errorf("%v after a restart: got %s, want %s", up, got, step.want)
+		}
+	}
+}
+
 func TestInfoDoesNotAddToTheCountOfAnAlarm(t *testing.T) {
 	var reported edge.Problems
 	reported.AddIncident("downlink_dead_letters", edge.SeverityError, 1, "message", "malformed")

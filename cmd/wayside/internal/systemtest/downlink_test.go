@@ -231,10 +231,10 @@ func TestCommandThatTheFilterRejectsWarnsUntilOneIsAccepted(t *testing.T) {
 
 // downlinkTotals returns the received messages and the dead letters of all downlinks.
 func (b *testBroker) downlinkTotals() (sum api.DownlinkStatus) {
-	var status api.Status
-	statusSection(b.t, b, "uplink", &status)
+	var status struct{ Sections struct{ Uplink api.Status } }
+	b.getJSON(console.StatusPath, &status)
 
-	for _, d := range status.Downlinks {
+	for _, d := range status.Sections.Uplink.Downlinks {
 		sum.Received += d.Received
 		sum.DeadLetters += d.DeadLetters
 	}
