@@ -340,6 +340,7 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 		Payload: func() []byte {
 			record = r.build()
 			record.Stopped = stopping
+			record.RestartRequired = record.RestartRequired && !stopping
 			r.SetHealth(record.HealthKey())
 			return record.Encode()
 		},

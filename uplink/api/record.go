@@ -17,6 +17,7 @@ const (
 	MaxSilentNames    = 3
 	MaxSilentName     = 64 // characters
 	MaxSubscribed     = 3
+	MaxDropIns        = 16
 	MaxRecordInterval = 24 * time.Hour
 )
 
@@ -73,6 +74,12 @@ type Record struct {
 	// Subscribed has the shared cloud topics on which the gateway keeps a consumer at all times, under the name of
 	// DownlinkSubscription. It is offline if that consumer is missing. Each element is a SubscribedName.
 	Subscribed []string `json:"subscribed,omitempty"`
+
+	// DropIns has NAME=HASH for each drop-in file that the gateway has loaded. It is never partial: it is nil if the
+	// files are unknown, because they do not all fit or the record is from an earlier version.
+	DropIns []string `json:"dropIns,omitzero"`
+	// RestartRequired means that the configuration on disk has edits that only a restart applies.
+	RestartRequired bool `json:"restartRequired,omitempty"`
 }
 
 // DownlinkSubscription returns the default name of a gateway's subscriptions in the cloud.
@@ -81,8 +88,8 @@ func DownlinkSubscription(edgeID string) string { return "wayside." + edgeID }
 // SubscribedName returns a topic as TENANT/NAMESPACE/TOPIC.
 func SubscribedName(topic edge.TopicName) string { return topic.NamespaceName() + "/" + topic.Local }
 
-// Encode returns r as JSON. It omits names, subscribed topics and then the last problems until that has at most
-// MaxRecordSize bytes, which is possible with every valid edge ID.
+// Encode returns r as JSON. It omits names, the drop-ins, subscribed topics and then the last problems until that has
+// at most MaxRecordSize bytes, which is possible with every valid edge ID.
 func (r Record) Encode() []byte {
 	r.Version = fmt.Sprintf("%.40s", strings.Map(singleByte, r.Version))
 	r.LimitNames()
@@ -91,6 +98,11 @@ func (r Record) Encode() []byte {
 		data, _ := json.Marshal(r) // It fails only for numbers that are not finite.
 		if len(data) > MaxRecordSize && len(r.SilentNames) > 0 {
 			r.SilentNames = r.SilentNames[:len(r.SilentNames)-1]
+			continue
+		}
+
+		if len(data) > MaxRecordSize && r.DropIns != nil {
+			r.DropIns = nil
 			continue
 		}
 
@@ -109,7 +121,7 @@ func (r Record) Encode() []byte {
 }
 
 // LimitNames replaces SilentNames with a copy that is within MaxSilentNames and MaxSilentName, and Subscribed with
-// one that is within MaxSubscribed.
+// one that is within MaxSubscribed. It omits DropIns if there are more than MaxDropIns.
 func (r *Record) LimitNames() {
 	var names []string
 	for _, name := range r.SilentNames[:min(len(r.SilentNames), MaxSilentNames)] {
@@ -118,6 +130,10 @@ func (r *Record) LimitNames() {
 
 	r.SilentNames = names
 	r.Subscribed = slices.Clone(r.Subscribed[:min(len(r.Subscribed), MaxSubscribed)])
+
+	if len(r.DropIns) > MaxDropIns {
+		r.DropIns = nil
+	}
 }
 
 // Degrades reports whether code is in Problems as a warning or worse. If an earlier version has sent a record that is
@@ -136,9 +152,10 @@ func singleByte(c rune) rune {
 	return c
 }
 
-// HealthKey returns a text that is equal for records with the same health and the same Subscribed.
+// HealthKey returns a text that is equal for records with the same health, Subscribed, DropIns and RestartRequired.
 func (r *Record) HealthKey() string {
-	return r.Health + " " + strings.Join(slices.Sorted(slices.Values(slices.Concat(r.Problems, r.Subscribed))), " ")
+	names := slices.Sorted(slices.Values(slices.Concat(r.Problems, r.Subscribed, r.DropIns)))
+	return fmt.Sprint(r.Health, names, r.RestartRequired)
 }
 
 // RecordSchema returns the definition of Record for Pulsar's schema type JSON, which is written in Avro's

@@ -16,6 +16,8 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 		Config:           strings.Repeat("0", 12),
 		SilentNames:      slices.Repeat([]string{strings.Repeat("<", 1000)}, 5),
 		Subscribed:       slices.Repeat([]string{strings.Repeat("<", 1000)}, 5),
+		DropIns:          slices.Repeat([]string{strings.Repeat("<", 255)}, MaxDropIns),
+		RestartRequired:  true,
 		Stopped:          true,
 		Process:          "01234567",
 		Health:           "critical",
@@ -36,6 +38,28 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 	err := json.Unmarshal(data, &got)
 	if err != nil || len(data) > 1280 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
 		t.Errorf("%d bytes, %v: %s", len(data), err, data)
+	}
+}
+
+// A partial list would make wayside fleet report the other files as missing.
+func TestRecordHasAllDropInsOrLeavesThemUnknown(t *testing.T) {
+	for _, c := range []struct {
+		dropIns []string
+		isKnown bool
+	}{
+		{[]string{}, true},
+		{slices.Repeat([]string{"fleet.yaml=01234567"}, MaxDropIns), true},
+		{slices.Repeat([]string{"fleet.yaml=01234567"}, MaxDropIns+1), false},
+		{slices.Repeat([]string{strings.Repeat("x", 255)}, 5), false},
+	} {
+		var got Record
+		if err := json.Unmarshal(Record{DropIns: c.dropIns}.Encode(), &got); err != nil {
+			t.Fatal(err)
+		}
+
+		if (got.DropIns != nil) != c.isKnown || (c.isKnown && !slices.Equal(got.DropIns, c.dropIns)) {
+			t.Errorf("%q has become %#v", c.dropIns, got.DropIns)
+		}
 	}
 }
 
@@ -62,7 +86,7 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string
 		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long liveSensors:long losses:long
 		received:long forwarded:long silentNames:{type:array,items:string} infoProblems:long
-		subscribed:{type:array,items:string}`)
+		subscribed:{type:array,items:string} dropIns:{type:array,items:string} restartRequired:boolean`)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -277,6 +277,7 @@ func (f *monitoredFleet) simulateFullClones() {
 		_, err := p.Send(f.t.Context(), simulatedRecord("clone", func(r *api.Record) {
 			r.Process = process
 			r.Health = "critical"
+			r.RestartRequired = true // for the dashboard
 		}))
 		harness.Must(f.t, err)
 	}

@@ -107,6 +107,7 @@ func simulatedRecord(id string, change func(*api.Record)) *pulsar.ProducerMessag
 		Health: api.HealthOK, Problems: []string{"rule_rejected", "uplink_restricted"},
 		Clients: 30, LastMessageAge: new(int64(2)), SecondsUntilFull: new(int64(1e6)),
 		DataCap: 1e9, DataCapSpent: 1e8, CredentialExpires: time.Now().AddDate(1, 0, 0).UnixMilli(),
+		DropIns: []string{"fleet.yaml=01234567"},
 	}
 	change(&r)
 

@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -23,6 +24,9 @@ type DropIn struct {
 	File string `json:"file"` // its base name decides the order; the rest is only for messages
 	Text string `json:"yaml"` // the content of the file
 }
+
+// Hash identifies d by the first 8 hex digits of the SHA-256 of its text. A valid file contains no secrets.
+func (d DropIn) Hash() string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(d.Text))) }
 
 // DropInDir returns the directory with the drop-ins of a configuration file: NAME.d for NAME.yaml.
 func DropInDir(file string) string { return strings.TrimSuffix(file, filepath.Ext(file)) + ".d" }

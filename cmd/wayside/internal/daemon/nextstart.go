@@ -47,7 +47,7 @@ func (s *server) checkNextStart() {
 	s.wakeHealthMonitor()
 }
 
-// findStartProblems returns the fatal problems of the configuration on disk.
+// findStartProblems returns the fatal problems of the configuration on disk. It also sets restartRequired.
 func (s *server) findStartProblems() []problem {
 	if info, err := os.Stat(s.Input.File); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return nil // Reading a pipe again could block.
@@ -64,6 +64,9 @@ func (s *server) findStartProblems() []problem {
 
 	s.reloadMu.Lock()
 	defer s.reloadMu.Unlock()
+
+	_, waiting, err := s.current.Load().Reloaded(&cfg) // It fails if only a restart can apply the edits.
+	s.restartRequired.Store(len(waiting) > 0 || err != nil)
 
 	return s.findProblemsOfRestart(&cfg)
 }

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"math"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -46,8 +47,7 @@ func (s *server) afterHealthCheck(problems edge.Problems) {
 
 	s.checkRoutes()
 
-	record := healthRecord(problems)
-	record.Subscribed = s.uplink.Subscribed()
+	record := s.keyRecord(problems)
 	key := record.HealthKey()
 	s.uplink.Records().SetHealth(key)
 	last := s.localRecord.Load()
@@ -117,9 +117,23 @@ func healthRecord(problems edge.Problems) api.Record {
 	return r
 }
 
+// keyRecord returns a record with the fields that its HealthKey depends on. There must be an uplink.
+func (s *server) keyRecord(problems edge.Problems) api.Record {
+	r := healthRecord(problems)
+	r.Subscribed = s.uplink.Subscribed()
+	r.RestartRequired = s.restartRequired.Load()
+
+	r.DropIns = []string{}
+	for _, d := range s.current.Load().Input.DropIns {
+		r.DropIns = append(r.DropIns, filepath.Base(d.File)+"="+d.Hash())
+	}
+
+	return r
+}
+
 // buildRecord returns the status record. There must be an uplink.
 func (s *server) buildRecord(problems edge.Problems) api.Record {
-	r := healthRecord(problems)
+	r := s.keyRecord(problems)
 	st := s.uplink.Status()
 	clock := s.broker.Clock()
 	clockStatus := clock.Status()
@@ -137,7 +151,6 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r.OldestAge = int64(totals.OldestAge)
 	r.Received = s.broker.Stats().OriginalMsgIn
 	r.Forwarded = s.uplink.Forwarded()
-	r.Subscribed = s.uplink.Subscribed()
 	r.DataCap = st.DataCap.Monthly
 	r.DataCapSpent = st.DataCap.Spent
 	forecast, _ := s.history.Current()

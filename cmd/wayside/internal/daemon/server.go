@@ -46,7 +46,8 @@ type server struct {
 	reloads  chan chan reloadOutcome       // requests to the goroutine that reloads
 	stopping chan struct{}                 // closed when reloads is no longer read
 
-	startProblems atomic.Pointer[[]problem] // the last result of checkNextStart, or nil
+	startProblems   atomic.Pointer[[]problem] // the last result of checkNextStart, or nil
+	restartRequired atomic.Bool               // the last valid configuration on disk has edits that need a restart
 
 	lastSettings config.Settings // the settings of the last run, if known; reportEdits sets them
 

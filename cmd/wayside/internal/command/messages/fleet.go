@@ -158,7 +158,7 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 }
 
 // printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
-// output gets a new table when the state or the reason of a gateway has changed.
+// output gets a new table when the state, the reason or a drop-in of a gateway has changed.
 // It closes r.
 func (f *fleetFlags) printChanges(
 	ctx context.Context, env *command.Env, follower *fleetFollower, r *fleetReader,
@@ -175,7 +175,8 @@ func (f *fleetFlags) printChanges(
 
 	same := func(a, b deviceReport) bool {
 		return a.Record.Edge == b.Record.Edge && a.State == b.State && a.Healthy == b.Healthy &&
-			slices.Equal(a.Record.Problems, b.Record.Problems)
+			slices.Equal(a.Record.Problems, b.Record.Problems) && slices.Equal(a.Record.DropIns, b.Record.DropIns) &&
+			a.Record.RestartRequired == b.Record.RestartRequired
 	}
 	var last *fleetReport
 	for ; ctx.Err() == nil; async.Sleep(ctx, watchInterval) {

@@ -83,6 +83,8 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 	add("escapes", `,"version":"\"\\\n\t\u2028","config":"`+strings.Repeat("\xff", 3000)+`"`)
 	add("codes", `,"problems":["\n"`+strings.Repeat(`,"a"`, 900)+`]`)
 	add("topics", `,"subscribed":["`+strings.Repeat("\xff", 3000)+`"]`)
+	add("files", `,"dropIns":["a\n\u2028=\"","a\t\u2028=2","=","b"]`)
+	add("long", `,"dropIns":["a=`+strings.Repeat("x", 3000)+`"]`)
 	add(strings.Repeat("x", maxEdgeID+1), "")
 	add(`"}`, "")
 
@@ -95,7 +97,7 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for name, want := range map[string]int{"info": 3, "problem": 1, "clients": 0} {
+	for name, want := range map[string]int{"info": 5, "problem": 1, "drop_in": 1, "clients": 0} {
 		if got := len(families["wayside_fleet_gateway_"+name].GetMetric()); got != want {
 			t.Errorf("%s has %d series, want %d", name, got, want)
 		}

@@ -110,6 +110,8 @@ var gatewayGauges = []struct {
 		func(d deviceReport) *int64 { return &d.Record.Interval }},
 	{"uptime_seconds", "Age of the process.",
 		func(d deviceReport) *int64 { return &d.Record.Uptime }},
+	{"restart_required", "1 if the gateway's configuration has edits that only a restart applies.",
+		func(d deviceReport) *int64 { return new(oneIf(d.Record.RestartRequired)) }},
 	{"clients", "Connected clients.",
 		func(d deviceReport) *int64 { return valueIf(d.hasClients, d.Record.Clients) }},
 	{"last_message_age_seconds", "Age of the last message from a client, when the record was sent.",
@@ -177,6 +179,13 @@ func (r *fleetReport) writeMetrics(w io.Writer, cloudUp bool) {
 	for _, d := range r.Devices {
 		fmt.Fprintf(w, "%s{gateway=%q,version=%q,config=%q} 1\n",
 			name, d.Record.Edge, printableASCII(d.Record.Version), printableASCII(d.Record.Config))
+	}
+
+	name = declare("gateway_drop_in", "1 for each drop-in file that the gateway has loaded, with its hash.")
+	for _, d := range r.Devices {
+		for file, hash := range dropIns(d.Record) {
+			fmt.Fprintf(w, "%s{gateway=%q,file=%q,hash=%q} 1\n", name, d.Record.Edge, file, hash)
+		}
 	}
 
 	name = declare("gateway_problem", "1 for each health code in the last record, of any severity.")

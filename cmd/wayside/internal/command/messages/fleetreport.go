@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -171,6 +173,11 @@ func (d *device) decode(payload []byte) bool {
 		r.Subscribed = nil
 	}
 
+	r.DropIns = slices.Clone(r.DropIns)
+	if len(strings.Join(r.DropIns, "")) > api.MaxRecordSize {
+		r.DropIns = nil
+	}
+
 	for i := range r.Problems {
 		cutText(&r.Problems[i])
 	}
@@ -218,14 +225,14 @@ type fleetReport struct {
 	Unreadable     int  `json:"unreadableMessages,omitempty"` // a batch counts once
 	OfflineChecked bool `json:"offlineChecked,omitempty"`     // --cloud-admin is set and works
 
-	differences []string // a line for each field in which gateways differ
+	differences []string // the lines of compareAll
 }
 
 type deviceReport struct {
 	State   string      `json:"state"`
 	Healthy bool        `json:"healthy"`
 	Why     string      `json:"why,omitempty"`
-	Differs []string    `json:"differs,omitempty"`    // "version" and "configuration", if they are not the most common
+	Differs []string    `json:"differs,omitempty"`    // "version", "configuration" and drop-ins that are not the most common
 	Age     *int64      `json:"ageSeconds,omitempty"` // nil if unknown
 	Record  *api.Record `json:"record"`
 
@@ -267,29 +274,118 @@ func (f *fleet) report(now time.Time, c consumers) *fleetReport {
 	slices.SortFunc(report.Devices, func(a, b deviceReport) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(a.Record.Edge, b.Record.Edge))
 	})
-	report.compare("version", func(r *api.Record) string { return r.Version })
-	report.compare("configuration", func(r *api.Record) string { return r.Config })
+	report.compareAll()
 
 	return report
 }
 
-// compare marks the gateways whose value of a field is not the most common one, and describes them.
-func (r *fleetReport) compare(field string, value func(*api.Record) string) {
+// missingDropIn takes the place of the hash of a drop-in that a gateway lacks. It never counts as the most common
+// value, so that those gateways are listed.
+const missingDropIn = "missing"
+
+// compareAll finds the gateways that differ from the others.
+func (r *fleetReport) compareAll() {
+	var all, withoutDropIns, known []*deviceReport
+	for i := range r.Devices {
+		d := &r.Devices[i]
+		all = append(all, d)
+
+		if len(d.Record.DropIns) == 0 {
+			withoutDropIns = append(withoutDropIns, d)
+		}
+
+		if d.Record.DropIns != nil {
+			known = append(known, d)
+		}
+	}
+
+	r.compare("version", all, all, func(r *api.Record) string { return r.Version })
+
+	shared := sharedDropIns(known)
+	for _, name := range shared {
+		hash := func(r *api.Record) string { return cmp.Or(dropInHash(r, name), missingDropIn) }
+		if !r.compare(name, known, known, hash) {
+			common := shortVersion(hash(known[0].Record))
+			r.differences = append(r.differences,
+				fmt.Sprintf("%s is %s on %s", name, common, units.Count(len(known), "gateway")))
+		}
+	}
+
+	if unknown := len(all) - len(known); unknown > 0 && len(shared) > 0 {
+		r.differences = append(r.differences, "drop-ins are unknown for "+units.Count(unknown, "gateway"))
+	}
+
+	// The hash of all settings includes those of the site, so it only stands in for the hashes of drop-ins.
+	r.compare("configuration", all, withoutDropIns, func(r *api.Record) string { return r.Config })
+}
+
+// dropIns yields the name and the hash of each drop-in of r, in printable ASCII. It skips a repeated name.
+func dropIns(r *api.Record) iter.Seq2[string, string] {
+	return func(yield func(name, hash string) bool) {
+		var seen []string
+		for _, text := range r.DropIns {
+			text = printableASCII(text)
+			i := strings.LastIndex(text, "=")
+			if i < 1 || slices.Contains(seen, text[:i]) {
+				continue
+			}
+
+			seen = append(seen, text[:i])
+			if !yield(text[:i], text[i+1:]) {
+				return
+			}
+		}
+	}
+}
+
+// dropInHash returns "" if r has no drop-in of that name.
+func dropInHash(r *api.Record, name string) string {
+	for other, hash := range dropIns(r) {
+		if other == name {
+			return hash
+		}
+	}
+
+	return ""
+}
+
+// sharedDropIns returns the names of the most widespread drop-ins. In a fleet of three or more, a name that only one
+// gateway has is that site's own, and is left out.
+func sharedDropIns(devices []*deviceReport) []string {
+	counts := map[string]int{}
+	for _, d := range devices {
+		for name := range dropIns(d.Record) {
+			counts[name]++
+		}
+	}
+
+	maps.DeleteFunc(counts, func(_ string, n int) bool { return n == 1 && len(devices) >= 3 })
+	names := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(cmp.Compare(counts[b], counts[a]), strings.Compare(a, b))
+	})
+
+	return slices.Sorted(slices.Values(names[:min(len(names), api.MaxDropIns)]))
+}
+
+// compare finds the most common value of a field among sample. It marks and describes the candidates that have another,
+// and reports whether there are any.
+func (r *fleetReport) compare(field string, sample, candidates []*deviceReport, value func(*api.Record) string) bool {
 	const maxNamed = 5
 	counts := map[string]int{}
 	usual := ""
 
-	for _, d := range r.Devices {
+	for _, d := range sample {
 		v := value(d.Record)
 		counts[v]++
-		if cmp.Or(cmp.Compare(counts[v], counts[usual]), cmp.Compare(v, usual)) > 0 {
+		isMoreCommon := cmp.Or(cmp.Compare(counts[v], counts[usual]), cmp.Compare(v, usual)) > 0
+		if isMoreCommon && v != missingDropIn {
 			usual = v
 		}
 	}
 
 	var names []string
-	for i := range r.Devices {
-		if d := &r.Devices[i]; value(d.Record) != usual {
+	for _, d := range candidates {
+		if value(d.Record) != usual {
 			d.Differs = append(d.Differs, field)
 			names = append(names, fmt.Sprintf("%s (%s)", d.Record.Edge, shortVersion(value(d.Record))))
 		}
@@ -300,7 +396,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	}
 
 	if len(names) == 0 {
-		return
+		return false
 	}
 
 	const width = 80
@@ -315,6 +411,8 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	}
 
 	r.differences = append(r.differences, strings.TrimSuffix(line, ","))
+
+	return true
 }
 
 // assess derives the state of the gateway. A record of unknown age was sent before started.
@@ -473,6 +571,10 @@ func (d *device) reasons(age time.Duration) (why []string) {
 		why = append(why, "full in "+shortDuration(time.Duration(*full)*time.Second))
 	}
 
+	if r.RestartRequired {
+		why = append(why, "awaits a restart")
+	}
+
 	for _, name := range r.SilentNames {
 		why = append(why, name+" is silent")
 	}
@@ -557,6 +659,10 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	}
 
 	summary := r.summary()
+	if n := r.countAwaitingRestart(); n > 0 {
+		summary += fmt.Sprintf("; %d awaiting a restart", n)
+	}
+
 	if r.Ignored > 0 {
 		summary += "; ignored " + units.Count(r.Ignored, "other message")
 	}
@@ -585,6 +691,16 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 func (r *fleetReport) countUnchecked() (n int) {
 	for _, d := range r.Devices {
 		if r.OfflineChecked && !d.checked {
+			n++
+		}
+	}
+
+	return n
+}
+
+func (r *fleetReport) countAwaitingRestart() (n int) {
+	for _, d := range r.Devices {
+		if d.Record.RestartRequired {
 			n++
 		}
 	}

@@ -1,6 +1,7 @@
 package messages
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -163,5 +164,56 @@ func TestFleetDoesNotBlameASecondGatewayForAProducerConflict(t *testing.T) {
 
 	if d := f.report(now, consumers{}).Devices[0]; d.State != "warning" || d.Why != "another sender used its name" {
 		t.Errorf("got %+v", d)
+	}
+}
+
+func TestFleetTellsWhoHasTheFleetsFileAlthoughSitesHaveTheirOwnSettings(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	f := newFleet(now)
+	add := func(id, config, fields string) {
+		const format = `{"edge":%q,"version":"1.0.0","config":%q,"health":"ok","intervalSeconds":900%s}`
+		f.add("p", id, fmt.Appendf(nil, format, id, config, fields), now)
+	}
+
+	add("plain", "ffffffffffff", `,"dropIns":["fleet.yaml=11111111","tls.yaml=33333333"]`)
+	add("restart", "ffffffffffff", `,"dropIns":["fleet.yaml=11111111","tls.yaml=33333333"],"restartRequired":true`)
+	add("rule", "aaaaaaaaaaaa", `,"dropIns":["fleet.yaml=11111111","rule.yaml=44444444","tls.yaml=33333333"]`)
+	add("missed", "bbbbbbbbbbbb", `,"dropIns":["fleet.yaml=22222222","tls.yaml=33333333"]`)
+	add("renamed", "ffffffffffff", `,"dropIns":["flet.yaml=11111111","tls.yaml=33333333"]`)
+	add("early-a", "ffffffffffff", "") // an earlier version
+	add("early-b", "cccccccccccc", "")
+
+	var out, metrics strings.Builder
+	report := f.report(now, consumers{})
+	report.print(&out)
+	want := `GATEWAY  STATE  SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
+early-a  ok     0s    -        -        0
+early-b  ok     0s    -        -        0
+missed   ok     0s    -        -        0
+plain    ok     0s    -        -        0
+renamed  ok     0s    -        -        0
+restart  ok     0s    -        -        0        awaits a restart
+rule     ok     0s    -        -        0
+
+7 gateways, 0 unhealthy; 1 awaiting a restart; version 1.0.0
+fleet.yaml differs from 11111111 (3 gateways): missed (22222222),
+  renamed (missing)
+tls.yaml is 33333333 on 5 gateways
+drop-ins are unknown for 2 gateways
+configuration differs from ffffffffffff (4 gateways): early-b (cccccccccccc)
+`
+	if out.String() != want {
+		t.Errorf("got\n%swant\n%s", &out, want)
+	}
+
+	report.writeMetrics(&metrics, true)
+	for _, series := range []string{
+		`drop_in{gateway="missed",file="fleet.yaml",hash="22222222"} 1`,
+		`restart_required{gateway="restart"} 1`,
+		`restart_required{gateway="plain"} 0`,
+	} {
+		if !strings.Contains(metrics.String(), series) {
+			t.Errorf("the metrics lack %s", series)
+		}
 	}
 }
