@@ -68,8 +68,9 @@ After the file NAME.yaml, the broker reads the drop-ins NAME.d/*.yaml in name or
 /etc/wayside/wayside.d. [config apply](cli.md#wayside-config-apply) checks and installs one. To remove one, delete it and reload.
 
 - Sections merge by setting, and a later value replaces an earlier one. Each entry of namespaces is one value.
-- The lists rules, expect, uplink.routes and uplink.downlinks are joined, so a drop-in cannot remove the entries of another file.
-  If two entries conflict, such as two rules with the same name, the error names both files. Any other list is one value.
+- The lists rules, expect, mqtt.mappings, uplink.routes and uplink.downlinks are joined in the order of the files, so a drop-in cannot
+  remove the entries of another file. If two entries conflict, such as two rules with the same name, the error names both files.
+  Any other list is one value.
 - An empty drop-in is valid. Files whose names start with a dot are ignored.
 - The directory need not exist. If it exists, the broker must be able to read it and its drop-ins.
 

@@ -17,7 +17,7 @@ import (
 )
 
 // joinedLists are the keys to which a drop-in adds its entries, so that a fleet's file cannot erase a site's own.
-var joinedLists = []string{"rules", "expect", "uplink.routes", "uplink.downlinks"}
+var joinedLists = []string{"rules", "expect", "mqtt.mappings", "uplink.routes", "uplink.downlinks"}
 
 // DropIn is a file that is applied after the main configuration file.
 type DropIn struct {

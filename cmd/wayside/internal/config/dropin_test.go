@@ -184,3 +184,22 @@ func TestReloadedConfigurationNamesTheFilesOfItsValues(t *testing.T) {
 
 	wantOrigins(t, next, map[string]string{"quota: 1GiB": "f.yaml:1", "from: fleet": "f.d/fleet.yaml:2"})
 }
+
+func TestMappingsOfAllFilesAreJoined(t *testing.T) {
+	const main = "listen: {mqtt: ':1883'}\nmqtt: {mappings: [{filter: home/camera/#, topic: pictures}]}"
+	cfg, err := loadFiles(t, main, "fleet.yaml", "mqtt: {mappings: [{filter: home/#, topic: home}]}")
+	if err != nil {
+		t.Fatal(exit.Lines(err))
+	}
+
+	for name, want := range map[string]string{"home/camera/door": "pictures", "home/boiler": "home"} {
+		if got := cfg.Layout().Mapped(name)[0].Local; got != want {
+			t.Errorf("%s is stored in %s, want %s", name, got, want)
+		}
+	}
+
+	_, err = loadFiles(t, main, "fleet.yaml", "mqtt: {mappings: [{filter: home/camera/door, topic: door}]}")
+	if err == nil || !strings.HasSuffix(exit.Lines(err)[0], "(the conflict is between f.yaml and f.d/fleet.yaml)") {
+		t.Errorf("a mapping that never applies causes the error %v", err)
+	}
+}
