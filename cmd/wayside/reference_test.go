@@ -71,7 +71,7 @@ After the file NAME.yaml, the broker reads the drop-ins NAME.d/*.yaml in name or
 - The lists rules, expect, mqtt.mappings, uplink.routes and uplink.downlinks are joined in the order of the files, so a drop-in cannot
   remove the entries of another file. If two entries conflict, such as two rules with the same name, the error names both files.
   Any other list is one value.
-- An empty drop-in is valid. Files whose names start with a dot are ignored.
+- An empty drop-in is valid. Files whose names start with a dot are ignored. A file that ends with .yml is ignored with a warning.
 - The directory need not exist. If it exists, the broker must be able to read it and its drop-ins.
 
 ## Environment variables

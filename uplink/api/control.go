@@ -55,6 +55,9 @@ type ReloadResult struct {
 	RestartChanges []string `json:"restartChanges,omitempty"`
 	RestartEffects []string `json:"restartEffects,omitempty"`
 
+	// Warnings names the files among the drop-ins that are ignored because of a mistake in their names.
+	Warnings []string `json:"warnings,omitempty"`
+
 	// Unrouted names the active topics that lose their route, or is "". It is also the first of Effects.
 	Unrouted string `json:"unrouted,omitempty"`
 

@@ -61,6 +61,27 @@ func DropIns(file string) (paths []string, _ error) {
 	return paths, nil
 }
 
+// misnamedDropIns returns the paths of the files that would be drop-ins of file if they ended with .yaml instead of .yml.
+func misnamedDropIns(file string) (paths []string) {
+	entries, _ := os.ReadDir(DropInDir(file)) // DropIns reports the error.
+	for _, e := range entries {
+		if name, isYML := strings.CutSuffix(e.Name(), ".yml"); isYML && IsDropInName(name+".yaml") {
+			paths = append(paths, filepath.Join(DropInDir(file), e.Name()))
+		}
+	}
+
+	return paths
+}
+
+// Warnings returns a sentence for each file that [ReadInput] has ignored because its name ends with .yml.
+func (in Input) Warnings() (warnings []string) {
+	for _, path := range in.misnamed {
+		warnings = append(warnings, path+" is ignored, because the name of a drop-in must end with .yaml; rename it")
+	}
+
+	return warnings
+}
+
 // ReadDropIn reads a drop-in from a regular file. The error is an *exit.Error.
 func ReadDropIn(path string) (DropIn, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // Opening a pipe could block.
@@ -85,7 +106,7 @@ func ReadInput(file string, replacements ...DropIn) (Input, error) {
 		return Input{}, err
 	}
 
-	in := Input{File: file, Text: string(data)}
+	in := Input{File: file, Text: string(data), misnamed: misnamedDropIns(file)}
 	in.DropIns, err = ReadDropIns(file, replacements...)
 
 	return in, err

@@ -68,12 +68,13 @@ func keyVariables() (names []string) {
 	return names
 }
 
-// CheckEnvironment sets Warnings to the [EnvWarnings] of the variables that Load has not read.
+// CheckEnvironment adds to Warnings the [EnvWarnings] of the variables that Load has not read.
 func (l *Loaded) CheckEnvironment(environ []string) {
-	l.Warnings = EnvWarnings(slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
+	unread := slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
 		return slices.Contains(l.envRead, name)
-	}))
+	})
+	l.Warnings = append(l.Warnings, EnvWarnings(unread)...)
 }
 
 // EnvWarnings returns a warning with a suggestion for each variable in environ whose name resembles

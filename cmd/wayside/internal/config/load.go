@@ -46,12 +46,15 @@ type Input struct {
 	Text      string     `json:"yaml"`              // the content of the file
 	DropIns   []DropIn   `json:"dropIns,omitempty"` // in the order in which they are applied
 	Overrides []Override `json:"overrides,omitempty"`
+
+	misnamed []string // see misnamedDropIns
 }
 
 // Loaded is a configuration with the source of each value.
 type Loaded struct {
 	Config
-	// Warnings lists misspelled environment variables. See [Loaded.CheckEnvironment].
+	// Warnings lists the files and the environment variables that are ignored because of a mistake in their names.
+	// See [Loaded.CheckEnvironment].
 	Warnings []string
 	Input    Input
 
@@ -79,6 +82,7 @@ func Load(file string, overrides []Override, lookupEnv func(string) (string, boo
 // Load is like the function [Load], but opens no file.
 func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 	l, errs, err := in.decode(lookupEnv, nil)
+	l.Warnings = in.Warnings()
 	if err != nil {
 		return l, err
 	}

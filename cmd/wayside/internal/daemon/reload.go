@@ -42,6 +42,7 @@ func (s *server) reload() (api.ReloadResult, error) {
 
 	level := logLevel(s.current.Load().Log.Level)
 	s.level.Set(min(s.level.Level(), level)) // The report appears if either level shows it.
+	s.logIgnored(r.Warnings)
 	s.logEdit(r.Changes, r.Effects)
 	s.log.Info("configuration reloaded", "from", r.From, "changes", len(r.Changes))
 	s.history.Add(history.KindReload, edge.SeverityInfo, "the configuration was reloaded from "+r.From)
@@ -53,6 +54,13 @@ func (s *server) reload() (api.ReloadResult, error) {
 	s.level.Set(level)
 
 	return r, nil
+}
+
+// logIgnored logs the Warnings of a [config.Loaded].
+func (s *server) logIgnored(warnings []string) {
+	for _, warning := range warnings {
+		s.log.Warn("part of the configuration is ignored", "problem", warning)
+	}
 }
 
 // applyReload runs every check before it changes anything.
@@ -146,6 +154,7 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	r = api.ReloadResult{
 		From:           cfg.Source(),
 		Waiting:        waiting,
+		Warnings:       cfg.Input.Warnings(),
 		Changes:        before.Changes(after),
 		RestartChanges: after.Changes(cfg.Settings()),
 	}

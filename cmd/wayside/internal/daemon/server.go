@@ -112,10 +112,7 @@ func (s *server) start() error {
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion,
 		"platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
-
-	for _, warning := range s.Warnings {
-		s.log.Warn("misspelled environment variable", "problem", warning)
-	}
+	s.logIgnored(s.Warnings)
 
 	steps := []func() error{
 		s.checkConfigRestored, s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,

@@ -46,8 +46,8 @@ func (s *server) checkStaged(r *http.Request) (any, error) {
 		return nil, invalidConfig(err)
 	}
 
-	var result StagedResult
-	result.Warnings, _ = Check(&cfg) // The errors that remain are those of the running configuration too.
+	warnings, _ := Check(&cfg) // The errors that remain are those of the running configuration too.
+	result := StagedResult{Warnings: slices.Concat(cfg.Warnings, warnings)}
 
 	// Unlike the result of prepareReload, this includes the changes that await a restart.
 	running := s.current.Load()

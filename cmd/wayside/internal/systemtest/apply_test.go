@@ -230,3 +230,20 @@ func TestInitLeavesDropInsAlone(t *testing.T) {
 		run(t, "", "config", "show", "-c", filepath.Join(dir, "wayside.yaml")).want(t, exit.OK, "# "+dropIn+":1\n", "")
 	}
 }
+
+func TestDropInThatEndsWithYMLCausesAWarning(t *testing.T) {
+	t.Parallel()
+	s := startApplySite(t)
+	ignored := writeInto(t, filepath.Join(s.dir, "wayside.d"), "site.yml", "log: {level: debug}")
+	warning := ignored + " is ignored, because the name of a drop-in must end with .yaml; rename it"
+
+	run(t, "", "config", "check", "-c", s.mainFile).want(t, exit.OK, "ok", warning)
+	run(t, "", "reload", "-c", s.mainFile).want(t, exit.OK, "nothing changed", warning)
+	s.broker.waitLog("part of the configuration is ignored", "problem", warning)
+	s.apply(s.fleet).want(t, exit.OK, "nothing changed", warning)
+
+	s.broker.stop()
+	s.apply(s.fleet, "--force").want(t, exit.OK, "installed", warning)
+	start(t, cmdtest.Env(), "serve", "-c", s.mainFile).waitLog("part of the configuration is ignored",
+		"problem", warning)
+}

@@ -70,7 +70,7 @@ func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 			app.Environ = []string{"WAYSIDE_LOG_LEVEX=debug"}
 			return cli.Run(ctx, app, serveArgs(t.TempDir()))
 		}).ready()
-	b.waitLog("misspelled environment variable",
+	b.waitLog("part of the configuration is ignored",
 		"problem", "unknown environment variable WAYSIDE_LOG_LEVEX is ignored, did you mean WAYSIDE_LOG_LEVEL?")
 	cmdtest.WriteFile(t, "f.yaml", fmt.Appendf(nil, text, "3GiB", 20))
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK,

@@ -191,7 +191,9 @@ func (a *applier) checkWithoutBroker() (warnings []string, _ error) {
 
 	cfg.UseUserDataDir(a.env.LookupEnv)
 
-	return daemon.Check(&cfg)
+	warnings, err = daemon.Check(&cfg)
+
+	return append(cfg.Warnings, warnings...), err
 }
 
 // refuse returns an error that lists reasons, unless there is none. With --force, it prints them as warnings.

@@ -78,6 +78,8 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 
+		env.Warn(r.Warnings)
+
 		err := env.PrintResult(*asJSON, r, func() { printEdit(env, &r, "reloaded", "nothing changed", "changed") })
 		if err != nil {
 			return err
