@@ -180,3 +180,10 @@ func ResidentMemory() (rss, anonymous int64) {
 
 	return resident * page, (resident - shared) * page
 }
+
+// TotalMemory returns the machine's RAM in bytes, or 0 if it is unknown.
+func TotalMemory() int64 {
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info) // A failure leaves it zero.
+	return int64(info.Totalram) * int64(info.Unit)
+}

@@ -94,7 +94,7 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 	medium := host.MediumOf(data.Path)
 	text = fmt.Sprintf(layout, edge, clockSection(medium), data.Path,
 		units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, proposedWhenFull),
-		wearKeys(medium), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile),
+		wearKeys(medium), units.FormatSize(memoryFor(host.TotalMemory())), listen, o.path(certFile),
 		o.path(keyFile), o.path(passwordFile),
 		o.expectedExample(), o.uplinkSection())
 
@@ -171,12 +171,6 @@ func quotaFor(free, used int64) int64 {
 func memoryFor(ram int64) int64 { return min(max(floorPowerOfTwo(ram/6), config.MinMemory), 256<<20) }
 
 func floorPowerOfTwo(n int64) int64 { return 1 << (bits.Len64(uint64(n)|1) - 1) }
-
-func totalMemory() int64 {
-	var info syscall.Sysinfo_t
-	_ = syscall.Sysinfo(&info) // without it, the smallest limit applies
-	return int64(info.Totalram) * int64(info.Unit)
-}
 
 // listenSection returns the keys of the listeners. A port that another program has taken is replaced, so that the
 // broker starts. running lists the listeners of the broker that this configuration will be given to.
