@@ -34,6 +34,9 @@ type counters struct {
 	edge.Counters[api.TopicCounters]
 	alteredBy [NumAlterations]atomic.Int64
 
+	// acceptedTarget is the cloud topic of the last open producer. It is nil before that, and after a refusal.
+	acceptedTarget atomic.Pointer[edge.TopicName]
+
 	missing [edge.NumDropReasons]int64 // the losses at the last status, which Uplink.mu guards
 }
 
@@ -101,6 +104,12 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 	})
 	if state.Failing() {
 		re.behindSince = time.Time{}
+	}
+
+	if state == api.Refused {
+		re.counters.acceptedTarget.Store(nil)
+	} else if state == api.Connected && old != state {
+		re.counters.acceptedTarget.Store(new(re.target))
 	}
 
 	if old == api.Refused && state == api.Connected { // The status topic may have been refused for the same cause.

@@ -3,10 +3,12 @@ package uplink
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"wayside/edge/async"
+	"wayside/uplink/api"
 )
 
 // LinkMonitor holds a connection to the cloud while a local program watches the state of the link. Without it, an idle
@@ -88,8 +90,9 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 	return nil
 }
 
-// TryCredentials connects to the cloud with the current content of the credential files, and returns why either side
-// has refused the other, or "". The error says why that is unknown. It blocks, and affects no other connection.
+// TryCredentials connects to the cloud with the current content of the credential files, and looks up the cloud topics
+// that work now. It returns why either side has refused the other or the cloud has refused such a topic, or "". The
+// error says why that is unknown. It blocks, and affects no other connection.
 func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error) {
 	if reason := u.blockedReason(); reason != "" {
 		return "", errors.New(reason)
@@ -99,7 +102,43 @@ func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error)
 		return "", errors.New("forwarding is " + pausedReason)
 	}
 
-	return u.pool.TryCredentials(ctx)
+	topics := u.topicsToTry()
+	refusal, err = u.pool.TryCredentials(ctx, topics)
+	if refusal != "" {
+		u.refusedTest.Store(&topics)
+	} else if err == nil {
+		u.refusedTest.Store(nil)
+	}
+
+	return refusal, err
+}
+
+// topicsToTry returns the configured cloud topics that work now. A topic that has never worked says nothing about new
+// credentials. The topics of a refused test count too, because those credentials may have stopped them since.
+func (u *Uplink) topicsToTry() (topics []string) {
+	refused := u.refusedTest.Load()
+	add := func(topic string, works bool) {
+		if works || (refused != nil && slices.Contains(*refused, topic)) {
+			topics = append(topics, topic)
+		}
+	}
+
+	for _, w := range u.downlinks.workers() {
+		add(w.rule.Source.String(), w.Status().State == api.Connected)
+	}
+
+	for _, f := range u.forwarders() {
+		accepted := f.counters.acceptedTarget.Load()
+		add(f.target.String(), accepted != nil && *accepted == f.target)
+	}
+
+	if records := u.records.snapshot(); records != nil {
+		add(records.To, records.Sent > 0 && records.Error == "")
+	}
+
+	slices.Sort(topics)
+
+	return slices.Compact(topics)
 }
 
 // RenewCredentials moves the routes and downlinks to new connections, which log in with the current content of the

@@ -189,3 +189,36 @@ func TestCloudTokenRotationKeepsTheOldTokenUntilTheNewOneIsInstalled(t *testing.
 	wantTexts(t, p.cloud.URL, p.name+"/plant/readings-partition-0", []string{"1", "2"})
 	g.awaitStored(1)
 }
+
+func TestCloudReloadRefusesARevokedTokenAndThatOfAnotherGateway(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t, "pump-7", "pump-8")
+	harness.Must(t, os.Rename(p.token("pump-7"), p.token("revoked")))
+	p.prepare("", "revoke", p.name, "pump-7")
+	g := p.startLoaded("pump-7", "readings")
+
+	var load sync.WaitGroup
+	ctx, stopLoad := context.WithCancel(t.Context())
+	defer load.Wait()
+	defer stopLoad()
+
+	sensor := harness.NewProducer(t, g.Client(), pulsar.ProducerOptions{Topic: "readings"})
+	operator := harness.NewProducer(t, p.client("ops"), pulsar.ProducerOptions{Topic: p.name + "/commands/pump-7"})
+	load.Go(func() { g.sendNumbers(ctx, sensor, &g.readings) })
+	load.Go(func() { g.sendNumbers(ctx, operator, &g.commands) })
+	g.awaitProgress()
+
+	for _, wrong := range []string{"revoked", "pump-8"} {
+		g.installToken(wrong)
+		harness.Run(t, "reload", "--admin", g.AdminURL).Want(t, harness.ExitFailed, "reloaded", "is refused")
+		g.awaitProgress()
+
+		if s := g.UplinkStatus(); len(s.Credentials) == 0 || s.LastError != "" {
+			t.Errorf("with the token %s, the warnings are %q, and the last error is %q", wrong, s.Credentials, s.LastError)
+		}
+
+		g.installToken("pump-7")
+		harness.Run(t, "reload", "--admin", g.AdminURL).Want(t, harness.ExitOK, "accepts the new content", "")
+		g.awaitProgress()
+	}
+}

@@ -400,14 +400,40 @@ func (p *Pool) FirstHost(ctx context.Context) (string, error) {
 	return p.hostURL(conn.host), nil
 }
 
-// TryCredentials completes a handshake. It returns why either side has refused the other, or else the error.
-func (p *Pool) TryCredentials(ctx context.Context) (refusal string, err error) {
-	_, err = p.FirstHost(ctx)
+// TryCredentials is like TryTopics, but it is also a refusal if either side refuses the other in the handshake.
+func (p *Pool) TryCredentials(ctx context.Context, topics []string) (refusal string, err error) {
+	refusal, err = p.TryTopics(ctx, topics)
 	if e, ok := errors.AsType[*connectError](err); ok && e.refused {
 		return e.text, nil
 	}
 
-	return "", err
+	return refusal, err
+}
+
+// TryTopics completes a handshake, and looks up the partitions of each topic as a producer or a consumer would. It
+// describes the first topic that the cloud refuses, or returns "". The error says why that is unknown.
+func (p *Pool) TryTopics(ctx context.Context, topics []string) (refusal string, err error) {
+	brokers, err := p.OpenBrokerSet(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer brokers.Close()
+
+	for _, topic := range topics {
+		_, err := brokers.partitionCount(topic)
+		if err == nil {
+			continue
+		}
+
+		reason := strings.Replace(DescribeError(err, ""), "producing to", "access to", 1)
+		if Classify(err) == ClassUnreachable {
+			return "", fmt.Errorf("look up topic %s: %s", topic, reason)
+		}
+
+		return fmt.Sprintf("topic %s is refused: %s", topic, reason), nil
+	}
+
+	return "", nil
 }
 
 // ListTopics returns the full names of the topics and partitions in a namespace.

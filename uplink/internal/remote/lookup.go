@@ -83,6 +83,18 @@ func (s *BrokerSet) Retain(keep map[*Conn]bool) {
 
 // Partitions returns the number of partitions of a topic, 0 if it is not partitioned.
 func (s *BrokerSet) Partitions(topic string) (int, error) {
+	n, err := s.partitionCount(topic)
+	if n > maxSourcePartitions {
+		return 0, &BrokerError{pulsarpb.ServerError_NotAllowedError,
+			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition",
+				n, maxSourcePartitions)}
+	}
+
+	return int(n), err
+}
+
+// partitionCount is like Partitions, but has no limit.
+func (s *BrokerSet) partitionCount(topic string) (uint32, error) {
 	c := s.service
 	reply, err := c.Request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: c.RequestID()},
 		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
@@ -91,16 +103,11 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 	}
 
 	r := reply.GetPartitionMetadataResponse()
-	switch {
-	case r.GetResponse() == pulsarpb.CommandPartitionedTopicMetadataResponse_Failed:
+	if r.GetResponse() == pulsarpb.CommandPartitionedTopicMetadataResponse_Failed {
 		return 0, c.pool.newError(r.GetError(), r.GetMessage())
-	case r.GetPartitions() > maxSourcePartitions:
-		return 0, &BrokerError{pulsarpb.ServerError_NotAllowedError,
-			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition",
-				r.GetPartitions(), maxSourcePartitions)}
 	}
 
-	return int(r.GetPartitions()), nil
+	return r.GetPartitions(), nil
 }
 
 // Lookup returns a connection to the broker that owns a topic. The set owns the connection.

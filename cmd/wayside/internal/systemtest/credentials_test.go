@@ -113,6 +113,80 @@ func TestServesWithoutCredentials(t *testing.T) {
 	}
 }
 
+func TestReloadRefusesATokenThatCannotUseTheWorkingTopics(t *testing.T) {
+	t.Parallel()
+	for name, setting := range map[string]string{
+		"route":    "uplink.routes=[{from: a, to: plant/line/t}, {from: unused, to: no/such/topic}]",
+		"downlink": "uplink.downlinks=[{from: plant/line/t, to: commands}]",
+		"status":   "uplink.status.to=plant/line/status",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if name == "status" {
+				skipIfShort(t) // The first record is sent ten seconds after the start.
+			}
+
+			cloud := serveWithAuth(t)
+			cloud.request("root", `POST /admin/v2/namespaces/plant/line/permissions/producer ["produce","consume"]`)
+			dir := t.TempDir()
+			install := func(role string) string {
+				return writeInto(t, dir, "token", tokenFor(t, testSecret, role, time.Now().AddDate(1, 0, 0)))
+			}
+			token := install("root")
+			b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.auth.token_file="+token, setting)...)
+			status := func() string { return run(t, "", "status", "--json", "--admin", b.admin).stdout }
+			forward := func() {
+				run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+				run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, anything, anything)
+			}
+			forward()
+			cmdtest.Eventually(t, "a cloud topic works", func() bool {
+				text := status()
+				return strings.Contains(text, `"connected"`) || strings.Contains(text, `"lastSent"`)
+			})
+
+			install("other") // It can log in, but has no permission.
+			for range 2 {
+				run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "persistent://plant/line/")
+			}
+
+			forward()
+			text := status()
+			if !strings.Contains(text, "uplink_credentials") || strings.Contains(text, "uplink_refused") {
+				t.Errorf("health must warn of the token while the connections stay:\n%s", text)
+			}
+
+			install("producer")
+			run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "the cloud accepts the new content", "")
+			forward()
+			if text := status(); strings.Contains(text, "uplink_credentials") {
+				t.Errorf("health still warns of the token:\n%s", text)
+			}
+		})
+	}
+}
+
+func TestRefusedTokenStaysRefusedAfterTheConnectionsHaveEnded(t *testing.T) {
+	t.Parallel()
+	cloud := serveWithAuth(t)
+	dir := t.TempDir()
+	token := writeInto(t, dir, "token", cloud.tokens["producer"])
+	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.auth.token_file="+token,
+		"uplink.routes=[{from: a, to: plant/line/t}]")...)
+	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, anything, anything)
+
+	writeInto(t, dir, "token", cloud.tokens["other"])
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "plant/line/t is refused")
+
+	cloud.request("root", "DELETE /admin/v2/namespaces/plant/line/permissions/producer")
+	run(t, "", "produce", "a", "--url", b.url, "-m", "2").want(t, exit.OK, "1 confirmed", "")
+	cmdtest.Eventually(t, "the cloud refuses the route", func() bool {
+		return strings.Contains(run(t, "", "status", "--json", "--admin", b.admin).stdout, "uplink_refused")
+	})
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "plant/line/t is refused")
+}
+
 // Both listeners accept an issuer's token, with the JWKS from a file, from a URL, or from the cache
 // while the issuer is down.
 func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
