@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/edge"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 )
@@ -23,7 +24,48 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 	defer wg.Wait()
 	defer pool.Disconnect()
 
-	return pool.Probe(ctx, o.probeTopics())
+	topics := o.probeTopics()
+	if topics == nil {
+		topics = []string{"persistent://public/default/wayside"} // It need not exist.
+	}
+
+	return pool.Probe(ctx, topics)
+}
+
+// TryTopics connects to the cloud as an Uplink with these options would, and looks up the given topics. It describes
+// the first one that the cloud refuses, or returns "". The error says why the cloud could not be asked, which includes
+// a refused login. It blocks until then, or until ctx ends.
+func TryTopics(ctx context.Context, o Options, topics []string) (refusal string, err error) {
+	pool := remote.NewPool(o.poolConfig(nil), newTaskGroup())
+	defer pool.Disconnect()
+
+	return pool.TryTopics(ctx, topics)
+}
+
+// CloudTopics returns the full names of the topics that [Probe] looks up for the routes and downlinks, of the
+// targets of the given local topics, and of the status topic. They are sorted. It returns nil if URL is empty.
+func (o *Options) CloudTopics(local []edge.TopicName) []string {
+	if o.URL == "" {
+		return nil
+	}
+
+	topics := o.probeTopics()
+	t, _ := o.routeTable(o.Routes) // invalid routes are omitted
+	for _, name := range local {
+		for _, r := range t.Match(name) {
+			if to, _, err := t.Resolve(r, name); err == nil {
+				topics = append(topics, to.String())
+			}
+		}
+	}
+
+	if status, err := o.Records.Topic(o.EdgeID); err == nil && o.Records.To != "" {
+		topics = append(topics, status.String())
+	}
+
+	slices.Sort(topics)
+
+	return slices.Compact(topics)
 }
 
 // Handshake connects and authenticates to a broker, and returns the service URL of
@@ -63,8 +105,7 @@ func defaultPool(url string, a Auth) *remote.Pool {
 	return remote.NewPool(o.poolConfig(nil), newTaskGroup())
 }
 
-// probeTopics returns a cloud topic for each route with a fixed namespace, and those of the downlinks. If there is
-// none, it returns a placeholder that need not exist.
+// probeTopics returns a cloud topic for each route with a fixed namespace, and those of the downlinks.
 func (o *Options) probeTopics() (all []string) {
 	t, _ := o.routeTable(o.Routes) // invalid routes are omitted
 	for _, r := range t.Routes {
@@ -82,12 +123,7 @@ func (o *Options) probeTopics() (all []string) {
 		all = append(all, to.String())
 	}
 
-	all = append(all, DownlinkSources(*o)...)
-	if all == nil {
-		return []string{"persistent://public/default/wayside"}
-	}
-
-	return all
+	return append(all, DownlinkSources(*o)...)
 }
 
 // Hosts returns the host:port addresses of a pulsar:// or pulsar+ssl:// service URL, in order.

@@ -16,7 +16,12 @@ const (
 
 // Peer describes the client of r for the client list.
 func Peer(r *http.Request, role string) clients.Peer {
-	return clients.Peer{Address: r.RemoteAddr, Library: r.UserAgent(), Role: role, TLS: r.TLS != nil}
+	p := clients.Peer{Address: r.RemoteAddr, Library: r.UserAgent(), Role: role, TLS: r.TLS != nil}
+	if c := Conn(r); c != nil {
+		p.Local = c.LocalAddr()
+	}
+
+	return p
 }
 
 // recordFailure records a failed request that carries messages. Of other requests it records only denied

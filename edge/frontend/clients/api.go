@@ -1,6 +1,9 @@
 package clients
 
-import "time"
+import (
+	"net"
+	"time"
+)
 
 const (
 	// ListPath is where a GET returns a Page. Its parameters are search, protocol, from and n, as in Query.
@@ -25,6 +28,9 @@ type Peer struct {
 	Library string `json:"library,omitempty"` // the name that the client reports, or the version of its protocol
 	Role    string `json:"role,omitempty"`
 	TLS     bool   `json:"tls,omitempty"`
+
+	// Local is the broker's address that the client has connected to, or nil if it is unknown.
+	Local net.Addr `json:"-"`
 }
 
 // Client describes a connected client.

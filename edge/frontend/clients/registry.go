@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"math/rand/v2"
+	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -102,6 +104,23 @@ func (r *Registry) Summary() (s Summary) {
 	s.Stuck = r.stuck
 
 	return s
+}
+
+// CountByLocalAddress returns the number of clients at each Peer.Local that is a TCP address. An IPv4 address is
+// never in its IPv6 form.
+func (r *Registry) CountByLocalAddress() map[netip.AddrPort]int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	counts := map[netip.AddrPort]int{}
+	for _, e := range r.entries {
+		if local, ok := e.peer.Local.(*net.TCPAddr); ok {
+			at := local.AddrPort()
+			counts[netip.AddrPortFrom(at.Addr().Unmap(), at.Port())]++
+		}
+	}
+
+	return counts
 }
 
 // List returns a page of the clients. Without a search, it calls only the connections on that page.

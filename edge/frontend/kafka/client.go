@@ -122,7 +122,10 @@ func (c *client) Consumers(func(clients.Consumer)) {}
 func (c *client) Disconnect() { c.cancel(errDisconnected) }
 
 func (c *client) peer() clients.Peer {
-	return clients.Peer{Address: c.address, Name: c.clientID, Library: c.library, Role: c.role, TLS: c.nc.TLS() != nil}
+	return clients.Peer{
+		Address: c.address, Local: c.nc.LocalAddr(), Name: c.clientID, Library: c.library, Role: c.role,
+		TLS: c.nc.TLS() != nil,
+	}
 }
 
 // refuse counts, logs and records that operation has failed with an error of the core, and returns

@@ -192,7 +192,13 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 		"Kafka groups get their backlog, and then those later messages that are still stored")
 	e.Note("kafka.namespace", on && all > 0, "Kafka clients now name the topics of %s; on the former topics, "+
 		"groups keep their offsets and backlog, and collect nothing new until they commit there", o.Namespace)
-	e.Note("kafka.group_expiry", on && all > 0 && o.GroupExpiry > 0,
+
+	note := e.Note
+	if c.server != nil && c.server.groups.hasLagIdleFor(o.GroupExpiry) {
+		note = e.NoteLoss
+	}
+
+	note("kafka.group_expiry", on && all > 0 && o.GroupExpiry > 0,
 		"Kafka groups lose their offsets on the topics that they have not read for %s",
 		units.FormatDuration(o.GroupExpiry))
 

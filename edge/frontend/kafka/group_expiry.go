@@ -210,6 +210,23 @@ func (co *coordinator) idleTime(g *consumerGroup, name edge.TopicName) (idle, sa
 	return 0, 0
 }
 
+// hasLagIdleFor reports whether a group without members has unread records at an offset that has been idle for at
+// least d. It does not wait for the disk.
+func (co *coordinator) hasLagIdleFor(d time.Duration) (found bool) {
+	topics := co.srv.broker.Summaries()
+	co.each(func(g *consumerGroup) {
+		co.update(g, func(now time.Time) {
+			isIdleWithLag := func(t edge.TopicSummary) bool {
+				o := g.offsets[t.Name]
+				return o != nil && now.Sub(o.idleSince) >= d && max(0, o.offset) < int64(t.NextIndex)
+			}
+			found = found || (g.members.Vacant() && slices.ContainsFunc(topics, isIdleWithLag))
+		})
+	})
+
+	return found
+}
+
 // age deletes an offset that has expired, or saves its idle time if that has changed by a step.
 func (co *coordinator) age(ctx context.Context, g *consumerGroup, name edge.TopicName) error {
 	idle, saved := co.idleTime(g, name)

@@ -63,10 +63,13 @@ func (c *conn) identify(p *packet.Connect, role string, authenticated bool) {
 }
 
 func (l *listing) peerLocked() clients.Peer {
-	p := clients.Peer{Address: l.sock.nc.RemoteAddr().String(), Name: l.name, Role: l.role, TLS: l.sock.nc.TLS() != nil}
+	nc := l.sock.nc
+	p := clients.Peer{
+		Address: nc.RemoteAddr().String(), Local: nc.LocalAddr(), Name: l.name, Role: l.role, TLS: nc.TLS() != nil,
+	}
 	if l.sock.version != 0 { // MQTT has no field for the library
 		p.Library = "MQTT " + l.sock.version.String()
-		if _, isWebSocket := l.sock.nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
+		if _, isWebSocket := nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
 			p.Library += " over WebSocket"
 		}
 	}

@@ -164,6 +164,21 @@ func (s *Server) LargestSessions(n int) []api.Session {
 	return largest
 }
 
+// hasBacklogAbsentFor reports whether a session with a backlog has been disconnected for at least d.
+func (s *Server) hasBacklogAbsentFor(d time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, sess := range s.sessions.byClientID {
+		absence := sess.expiry - time.Until(sess.expiresAt)
+		if sess.conn == nil && absence >= d && sess.backlogLocked() > 0 {
+			return true
+		}
+	}
+
+	return false
+}
+
 // backlogLocked returns the number of messages that are unsent or unacknowledged.
 func (sess *session) backlogLocked() int64 {
 	n := int64(len(sess.outbox)) + sess.queue.backlog()

@@ -12,7 +12,9 @@ import (
 var errDisconnected = errors.New("disconnected by an administrator")
 
 func (s *session) peer() clients.Peer {
-	return clients.Peer{Address: s.address, Library: s.client, Role: s.auth.role, TLS: s.secure}
+	return clients.Peer{
+		Address: s.address, Local: s.conn.LocalAddr(), Library: s.client, Role: s.auth.role, TLS: s.secure,
+	}
 }
 
 // Topics implements clients.Conn.

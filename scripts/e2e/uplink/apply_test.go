@@ -158,6 +158,11 @@ func (g *dropInGateway) wantBadEditsRefused() {
 		{url, "pulsar+ssl://" + harness.FreeAddr(), "the cloud test failed"},
 		{g.path("cloud.token"), g.write("other.token", "a.b.c", 0o644), "the cloud test failed"},
 		{"\nstorage:", "\nmqtt: {acl_file: ''}\nstorage:", "mqtt.acl_file is unset"},
+		{"plant/readings", "plant/reading", "plant/reading is refused"},
+		{"plant/readings", "plan/readings", "plan/readings is refused"},
+		{"commands/all", "commands/al", "commands/al is refused"},
+		{"status/wayside.status", "status/wayside", "status/wayside is refused"},
+		{"status: {to: ", "status: {to: x", "wayside.status is refused"},
 	}
 	if os.Geteuid() == 0 {
 		ca, err := os.ReadFile(g.path("cloud-ca.crt"))

@@ -61,7 +61,7 @@ func DropIns(file string) (paths []string, _ error) {
 	return paths, nil
 }
 
-// misnamedDropIns returns the paths of the files that would be drop-ins of file if they ended with .yaml instead of .yml.
+// misnamedDropIns returns the paths of the .yml files that would be drop-ins of file if they ended with .yaml.
 func misnamedDropIns(file string) (paths []string) {
 	entries, _ := os.ReadDir(DropInDir(file)) // DropIns reports the error.
 	for _, e := range entries {

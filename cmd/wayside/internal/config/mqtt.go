@@ -112,6 +112,43 @@ func (c *Config) UnusedExceptions() (warnings setting.Problems) {
 	return warnings
 }
 
+// RepeatedRoute is an MQTT filter that routes of two files forward to the same cloud topic.
+type RepeatedRoute struct {
+	Filter, Target string
+	Except         string // the exceptions of the route in the file that was asked about, separated by commas
+	OtherFile      string
+}
+
+// RepeatedRoutes returns the filters and targets that the routes of file share with those of another file.
+func (l *Loaded) RepeatedRoutes(file, edgeID string) (repeated []RepeatedRoute) {
+	all := l.Uplink.Routes
+	o := UplinkOptions(&l.Config, edgeID)
+	files := make([]string, len(all))
+	targets := make([]string, len(all))
+	for i := range all {
+		one := o
+		one.Routes = o.Routes[i : i+1]
+		targets[i] = strings.Join(one.Targets(), "") // An MQTT route has one.
+		files[i] = l.position(fmt.Sprintf("uplink.routes[%d]", i), 0).source
+	}
+
+	for i, r := range all {
+		for j, other := range all {
+			if files[i] != file || files[j] == file || targets[i] != targets[j] {
+				continue
+			}
+
+			for _, f := range r.MQTT.All() {
+				if slices.Contains(other.MQTT.All(), f) {
+					repeated = append(repeated, RepeatedRoute{f, targets[i], strings.Join(r.Except, ","), files[j]})
+				}
+			}
+		}
+	}
+
+	return repeated
+}
+
 // Selects implements component.Routes.
 func (r routes) Selects(name string) bool {
 	matches := func(f string) bool { return filter.Match(f, name) }

@@ -1,7 +1,9 @@
 package daemon
 
 import (
+	"cmp"
 	"encoding/json"
+	"math"
 	"slices"
 	"strings"
 
@@ -15,6 +17,9 @@ import (
 
 // settingsKey is the store value with the configuration that was last in effect, without its secrets.
 const settingsKey = "cmd/settings"
+
+// dropOldest is the value of when_full that drops messages.
+const dropOldest = "drop-oldest"
 
 // saveSettings stores the configuration in effect if it has changed, for reportEdits at the next start.
 func (s *server) saveSettings() {
@@ -42,7 +47,7 @@ func (s *server) reportEdits() error {
 	delete(old, "storage.path") // the directory was moved with its state
 	old.Normalize()
 	s.lastSettings = old
-	effects, err := s.effects(old, &s.Config)
+	effects, _, err := s.effects(old, &s.Config)
 	if err != nil {
 		return err
 	}
@@ -63,21 +68,26 @@ func (s *server) logEdit(changes, effects []string) {
 }
 
 // effects returns sentences about what c does to the stored state that the settings old have left, or an
-// error if c must be refused. It changes nothing, and reads no configuration from s.
-func (s *server) effects(old config.Settings, c *config.Config) ([]string, error) {
+// error if c must be refused. losses has those that cost undelivered messages which the configuration of the start
+// keeps. It changes nothing, and does not read s.current.
+func (s *server) effects(old config.Settings, c *config.Config) (effects, losses []string, err error) {
 	e := &component.Edit{Site: c.Site(), Changed: old.ChangedKeys(c.Settings())}
 	st := s.store.Stats()
-	e.Note("storage.path", true,
+	note := e.Note
+	if st.BacklogBytes > 0 && c.Storage.Path != s.Storage.Path {
+		note = e.NoteLoss
+	}
+
+	note("storage.path", true,
 		"no data moves to %s: unless you move %s there while the broker is stopped, its backlog of %s, "+
 			"sessions and generated edge ID stay behind",
 		c.Storage.Path, s.dataDir.Path, units.HumanBytes(st.BacklogBytes))
 	if len(e.Effects) > 0 { // the rest would describe another directory
-		return e.Effects, nil
+		return e.Effects, e.Losses, nil
 	}
 
-	var err error
 	if e.Effects, err = s.uplinkEffects(c); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
 	for _, p := range c.UnusedExceptions() {
@@ -85,13 +95,14 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 	}
 
 	if err := s.noteComponentEffects(e, c); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
-	noteStoreEffects(e, old, c, &st)
+	s.noteStoreEffects(e, old, c, &st)
 	noteTopicEffects(e, old, c, s.broker)
+	s.noteNamespaceLosses(e, old, c)
 
-	return e.Effects, nil
+	return e.Effects, e.Losses, nil
 }
 
 // noteComponentEffects returns an error if a component cannot use c with its stored state.
@@ -105,19 +116,26 @@ func (s *server) noteComponentEffects(e *component.Edit, c *config.Config) error
 	return nil
 }
 
-func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, st *edge.StoreStats) {
+func (s *server) noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, st *edge.StoreStats) {
 	lowered := func(key string, now int64) bool {
 		before, err := units.ParseSize(old.Text(key))
 		return err == nil && now < before && st.BacklogBytes > 0
 	}
 	const limits = "storage.quota storage.file_limit storage.when_full"
 	excess := "it is kept, and its producers are held or refused until it is below the limit"
-	if c.Storage.WhenFull == "drop-oldest" {
+	note := e.Note
+	if c.Storage.WhenFull == dropOldest {
 		excess = "the largest backlogs lose their oldest messages, because storage.when_full is drop-oldest"
+
+		// A full buffer can exceed its present quota too.
+		isStricter := c.Storage.Quota < s.Storage.Quota || s.Storage.WhenFull != dropOldest
+		if isStricter && e.Changes("storage.quota storage.when_full") {
+			note = e.NoteLoss
+		}
 	}
 
 	limit := min(c.Storage.Quota, c.FileLimit())
-	e.Note(limits, st.BacklogBytes > limit, "the backlog of %s exceeds the limit of %s: %s",
+	note(limits, st.BacklogBytes > limit, "the backlog of %s exceeds the limit of %s: %s",
 		units.HumanBytes(st.BacklogBytes), units.HumanBytes(limit), excess)
 	e.Note(limits, st.BacklogBytes <= limit && st.FileBytes > c.FileLimit(),
 		"the files take %s and exceed the limit of %s: acknowledged messages are deleted to make room",
@@ -133,7 +151,7 @@ func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, 
 
 func noteTopicEffects(e *component.Edit, old config.Settings, c *config.Config, b *broker.Broker) {
 	open := len(b.Coordinator().All())
-	e.Note("topics.transactions", !c.Topics.Transactions && open > 0,
+	e.NoteLoss("topics.transactions", !c.Topics.Transactions && open > 0,
 		"transactions that are still open are aborted (now %d), and committed ones are kept", open)
 
 	type usage struct{ topics, backlog, acked int64 }
@@ -156,4 +174,34 @@ func noteTopicEffects(e *component.Edit, old config.Settings, c *config.Config, 
 				name, units.Count(u.topics, "topic"), units.HumanBytes(u.backlog), units.HumanBytes(u.acked))
 		}
 	}
+}
+
+// noteNamespaceLosses notes each namespace whose new quota drops a part of a topic's backlog.
+func (s *server) noteNamespaceLosses(e *component.Edit, old config.Settings, c *config.Config) {
+	largest := map[string]int64{} // the largest backlog of a topic or a route's queue, by namespace
+	for _, t := range s.broker.SummariesWithQueues() {
+		name := t.Name.Source().NamespaceName()
+		largest[name] = max(largest[name], t.BacklogBytes)
+	}
+
+	for _, item := range c.Settings()["namespaces"] {
+		name, _, _ := strings.Cut(item, " ")
+		isEdited := !slices.Contains(old["namespaces"], item) || e.Changes("storage.when_full")
+		limit := dropLimit(c, name)
+		isStricter := limit < dropLimit(&s.Config, name)
+		e.NoteLoss("namespaces storage.when_full", isEdited && isStricter && largest[name] > limit,
+			"a backlog of %s in namespace %s exceeds its quota of %s: the topics above it lose their oldest messages",
+			units.HumanBytes(largest[name]), name, units.HumanBytes(limit))
+	}
+}
+
+// dropLimit returns the bytes of a topic's backlog above which the quota of its namespace drops messages, or
+// math.MaxInt64 if it never does.
+func dropLimit(c *config.Config, namespace string) int64 {
+	ns := c.Namespaces[namespace]
+	if ns.Quota == nil || cmp.Or(ns.WhenFull, c.Storage.WhenFull) != dropOldest {
+		return math.MaxInt64
+	}
+
+	return *ns.Quota
 }

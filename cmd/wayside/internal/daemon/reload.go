@@ -159,14 +159,14 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 		RestartChanges: after.Changes(cfg.Settings()),
 	}
 	if len(r.Changes) > 0 {
-		r.Effects, err = s.effects(before, &next.Config)
+		r.Effects, _, err = s.effects(before, &next.Config)
 		if r.Unrouted = s.describeUnrouted(&running.Config, &next.Config); r.Unrouted != "" {
 			r.Effects = slices.Insert(r.Effects, 0, r.Unrouted)
 		}
 	}
 
 	if len(waiting) > 0 && err == nil {
-		r.RestartEffects, err = s.effects(after, &cfg.Config)
+		r.RestartEffects, _, err = s.effects(after, &cfg.Config)
 		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool {
 			return slices.Contains(r.Effects, e)
 		})

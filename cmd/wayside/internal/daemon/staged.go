@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -13,9 +14,13 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/doctor"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
+	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // StagedPath, followed by the name of a drop-in, is where a GET returns the [StagedResult] of installing the
@@ -42,42 +47,47 @@ func (s *server) checkStaged(r *http.Request) (any, error) {
 		return nil, err
 	}
 
-	if err := s.checkReloadAndRestart(&cfg); err != nil {
+	reload, err := s.checkReloadAndRestart(&cfg)
+	if err != nil {
 		return nil, invalidConfig(err)
 	}
 
-	warnings, _ := Check(&cfg) // The errors that remain are those of the running configuration too.
-	result := StagedResult{Warnings: slices.Concat(cfg.Warnings, warnings)}
-
-	// Unlike the result of prepareReload, this includes the changes that await a restart.
-	running := s.current.Load()
-	if unrouted := s.describeUnrouted(&running.Config, &cfg.Config); unrouted != "" {
-		result.Refusals = append(result.Refusals, unrouted)
-	}
+	e := &stagedEdit{file: s.dropInPath(r.PathValue("name")), before: s.current.Load(), after: &cfg, reload: reload}
 
 	// The files can have edits that await a restart. If they have an error, the drop-in corrects it.
-	onDisk, _ := s.load()
-	next := cfg.Settings()
-	changed := slices.Concat(running.Settings().ChangedKeys(next), onDisk.Settings().ChangedKeys(next))
-	result.Refusals = append(result.Refusals, weakenedAccess(&cfg.Config, changed)...)
-	if cfg.Uplink.URL != "" && slices.ContainsFunc(changed, isConnectionKey) {
-		s.testCloud(r.Context(), cfg, &result)
+	if onDisk, err := s.load(); err == nil {
+		e.before = &onDisk
 	}
+
+	e.changed = e.before.Settings().ChangedKeys(cfg.Settings())
+
+	warnings, _ := Check(&cfg) // The errors that remain are those of the running configuration too.
+	result := StagedResult{Warnings: slices.Concat(cfg.Warnings, warnings)}
+	if result.Refusals, err = s.findHarm(e); err != nil {
+		return nil, invalidConfig(err)
+	}
+
+	s.askCloud(r.Context(), e, &result)
 
 	return result, nil
 }
 
-// checkReloadAndRestart returns an error if a reload or the next start could not use cfg.
-func (s *server) checkReloadAndRestart(cfg *config.Loaded) error {
+// checkReloadAndRestart returns what a reload of cfg would do, or an error if a reload or the next start could not use
+// cfg.
+func (s *server) checkReloadAndRestart(cfg *config.Loaded) (api.ReloadResult, error) {
 	s.reloadMu.Lock()
 	defer s.reloadMu.Unlock()
 
-	_, _, err := s.prepareReload(cfg)
+	r, _, err := s.prepareReload(cfg)
 	if err == nil {
 		_, err = describeProblems(cfg, s.findProblemsOfRestart(cfg))
 	}
 
-	return err
+	return r, err
+}
+
+func (s *server) dropInPath(name string) string {
+	return filepath.Join(config.DropInDir(s.Input.File), name)
 }
 
 // loadStaged returns the configuration that the next reload would read if the staged file had the given name. Its
@@ -98,26 +108,13 @@ func (s *server) loadStaged(name string) (cfg config.Loaded, _ error) {
 		return cfg, invalidConfig(err)
 	}
 
-	staged.File = filepath.Join(config.DropInDir(s.Input.File), name)
+	staged.File = s.dropInPath(name)
 	in, err := config.ReadInput(s.Input.File, staged)
 	if err == nil {
 		cfg, err = s.loadInput(in)
 	}
 
 	return cfg, invalidConfig(err)
-}
-
-// weakenedAccess describes the changed keys that remove a restriction on clients.
-func weakenedAccess(next *config.Config, changed []string) (reasons []string) {
-	if slices.Contains(changed, "auth.enabled") && !next.Auth.Enabled {
-		reasons = append(reasons, "auth.enabled goes off, so clients would need no credentials")
-	}
-
-	if slices.Contains(changed, "mqtt.acl_file") && next.Settings().Text("mqtt.acl_file") == "" {
-		reasons = append(reasons, "mqtt.acl_file is unset, so its rules would no longer restrict MQTT clients")
-	}
-
-	return reasons
 }
 
 // isConnectionKey reports whether a key says how the uplink connects to the cloud.
@@ -128,17 +125,57 @@ func isConnectionKey(key string) bool {
 	return section == "uplink" && slices.Contains([]string{"url", "tls", "auth", "proxy"}, name)
 }
 
-// testCloud connects to the cloud of cfg, and adds the outcome to result.
-func (s *server) testCloud(ctx context.Context, cfg config.Loaded, result *StagedResult) {
+// askCloud tests a changed connection to the cloud and the new cloud topics, and adds the outcome to result. It uses
+// connections of its own, because the running uplink may still have other settings, or be off.
+func (s *server) askCloud(ctx context.Context, e *stagedEdit, result *StagedResult) {
 	ctx, cancel := context.WithTimeout(ctx, cloudTestTimeout)
 	defer cancel()
 
+	cfg := *e.after
 	cfg.Edge.ID = cmp.Or(cfg.Edge.ID, s.edgeID) // The cloud may grant only the topics of this gateway.
-	problems, works := doctor.TestCloud(ctx, &cfg)
-	result.Warnings = append(result.Warnings, problems...)
-	if works {
+	if cfg.Uplink.URL != "" && slices.ContainsFunc(e.changed, isConnectionKey) {
+		problems, works := doctor.TestCloud(ctx, &cfg)
+		result.Warnings = append(result.Warnings, problems...)
+		if !works {
+			result.Refusals = append(result.Refusals, "the cloud test failed for "+cfg.Uplink.URL)
+			return
+		}
+
 		result.TestedCloud = cfg.Uplink.URL
-	} else {
-		result.Refusals = append(result.Refusals, "the cloud test failed for "+cfg.Uplink.URL)
 	}
+
+	added := s.addedCloudTopics(e)
+	if len(added) == 0 {
+		return
+	}
+
+	o := config.UplinkOptions(&cfg.Config, cfg.Edge.ID)
+	o.Auth, _ = creds.UplinkAuth(&cfg.Config, slog.New(slog.DiscardHandler))
+	switch refusal, err := uplink.TryTopics(ctx, o, added); {
+	case err != nil:
+		result.Warnings = append(result.Warnings, "the new cloud topics are not tested: "+err.Error()+
+			"; check wayside status when the cloud is connected")
+	case refusal != "":
+		result.Refusals = append(result.Refusals, refusal+
+			"; correct its name, or create it in the cloud and allow this gateway to use it (see TOPICS in prepare-cloud)")
+	}
+}
+
+// addedCloudTopics returns the cloud topics that only the edited configuration uses. A route with a pattern counts with
+// the targets of its active topics.
+func (s *server) addedCloudTopics(e *stagedEdit) []string {
+	var active []edge.TopicName
+	for _, t := range s.activeTopics() {
+		if name, err := edge.ParseTopicName(t.Topic); err == nil && !slices.Contains(active, name) {
+			active = append(active, name)
+		}
+	}
+
+	topicsOf := func(c *config.Loaded) []string {
+		o := config.UplinkOptions(&c.Config, cmp.Or(c.Edge.ID, s.edgeID))
+		return o.CloudTopics(active)
+	}
+	known := topicsOf(e.before)
+
+	return slices.DeleteFunc(topicsOf(e.after), func(topic string) bool { return slices.Contains(known, topic) })
 }

@@ -71,6 +71,9 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 	return id, nil
 }
 
+// GeneratedEdgeID returns the ID that [ResolveEdgeID] has generated for a store, or "" if there is none.
+func GeneratedEdgeID(values edge.KV) (string, error) { return LoadValue(values, edgeIDKey) }
+
 // LoadValue returns the value of key, or "" if it is not set.
 func LoadValue(values edge.KV, key string) (string, error) {
 	value, err := edge.GetValue(values, key)

@@ -25,10 +25,15 @@ func configApplyCommand(env *command.Env) *cobra.Command {
 		Long: "Installs FILE under its own name in the drop-in directory, which is /etc/wayside/wayside.d for the " +
 			"installed configuration, or changes nothing. The running broker first checks the result as a reload " +
 			"would. If uplink.url, uplink.tls, uplink.auth or uplink.proxy changes, it also tests the " +
-			"connection to the cloud, for up to 25 seconds. The command says if a setting needs a restart.\n\n" +
-			"Without --force, it refuses the file if the cloud test fails, the broker is stopped, active topics lose " +
-			"their route, auth.enabled goes off, or mqtt.acl_file is unset. Even --force does not install an " +
-			"invalid file, but if the broker is stopped, only the checks of wayside config check apply.\n\n" +
+			"connection to the cloud. It looks up new cloud topics, and warns if the cloud cannot be asked. These " +
+			"tests take up to 25 seconds. The command says if a setting needs a restart.\n\n" +
+			"Without --force, it refuses the file if the broker is stopped, the cloud test fails, or the cloud " +
+			"refuses a new topic. It also refuses an edit that would drop undelivered messages, leave active topics " +
+			"without a route, or leave connected clients without a listener. The same holds if edge.id changes, " +
+			"limits.memory exceeds the RAM, auth.enabled goes off, mqtt.acl_file is unset, or a route repeats the " +
+			"mqtt filter and target of another file's. It judges only what FILE changes.\n\n" +
+			"Even --force does not install an invalid file, but if the broker is stopped, only the checks of " +
+			"wayside config check apply.\n\n" +
 			"Exit status: 0 installed, 1 refused, 2 invalid.",
 		Example: "  sudo wayside config apply fleet.yaml",
 		Args:    command.Exactly("FILE"),

@@ -61,7 +61,8 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 			"SIGHUP. If a file is invalid, all errors are reported and nothing changes. Otherwise the command prints " +
 			"the changes and their effects on stored state, and says which changes require a restart.\n\n" +
 			"Exit status: 1 if the reload was applied, but active topics have lost their route, or the uplink cannot " +
-			"connect with its credentials.",
+			"connect with its credentials. That includes new credentials with which the cloud refuses a topic that " +
+			"works now.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,
 	}
