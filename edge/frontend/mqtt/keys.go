@@ -3,6 +3,7 @@ package mqtt
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -130,7 +131,7 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	}
 
 	validateMappings(c.mappings, problems)
-	o.setMappings(c.mappings)
+	o.setMappings(distinctMappings(c.mappings))
 	if !c.enabled() {
 		return
 	}
@@ -161,6 +162,17 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 
 func (m *Mapping) hasTopic() bool { return m.Topic != edge.TopicName{} }
 
+// distinctMappings leaves out each mapping that equals an earlier one. Two files can have the same mapping.
+func distinctMappings(all []Mapping) (distinct []Mapping) {
+	for _, m := range all {
+		if !slices.Contains(distinct, m) {
+			distinct = append(distinct, m)
+		}
+	}
+
+	return distinct
+}
+
 // setMappings divides the value of mqtt.mappings into Mappings and Unstored.
 func (o *Options) setMappings(all []Mapping) {
 	o.Mappings = nil
@@ -175,12 +187,16 @@ func (o *Options) setMappings(all []Mapping) {
 }
 
 func validateMappings(all []Mapping, problems *setting.Problems) {
-	if len(all) > MaxMappings {
-		problems.Add("mqtt.mappings", "%d mappings exceed the maximum of %d", len(all), MaxMappings)
+	if n := len(distinctMappings(all)); n > MaxMappings {
+		problems.Add("mqtt.mappings", "%d mappings exceed the maximum of %d", n, MaxMappings)
 		return
 	}
 
 	for i, m := range all {
+		if slices.Contains(all[:i], m) {
+			continue
+		}
+
 		if !m.hasTopic() && m.StoreQoS0 {
 			problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i), "missing topic; add one, or store_qos0: false")
 		}
@@ -207,7 +223,7 @@ func (c *Component) Options(site *component.Site) Options {
 // Layout implements [component.MQTT].
 func (c *Component) Layout() pattern.Layout {
 	l := pattern.Layout{On: c.enabled(), Default: c.opts.Topic}
-	for _, m := range c.mappings {
+	for _, m := range distinctMappings(c.mappings) {
 		if m.hasTopic() {
 			l.Mappings = append(l.Mappings, pattern.Mapping{Filter: m.Filter, Topic: m.Topic})
 		}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -201,5 +202,35 @@ func TestMappingsOfAllFilesAreJoined(t *testing.T) {
 	_, err = loadFiles(t, main, "fleet.yaml", "mqtt: {mappings: [{filter: home/camera/door, topic: door}]}")
 	if err == nil || !strings.HasSuffix(exit.Lines(err)[0], "(the conflict is between f.yaml and f.d/fleet.yaml)") {
 		t.Errorf("a mapping that never applies causes the error %v", err)
+	}
+}
+
+// mappingList returns n different mappings in YAML.
+func mappingList(n int) string {
+	var list []string
+	for i := range n {
+		list = append(list, fmt.Sprintf("{filter: line-%d/#, topic: line-%[1]d}", i))
+	}
+
+	return "[" + strings.Join(list, ", ") + "]"
+}
+
+// In earlier builds, a drop-in's list replaced the others, so it had to repeat the mappings that it was to keep.
+func TestMappingThatAnotherFileRepeatsCountsOnce(t *testing.T) {
+	const count = 10 // Twice as many exceed the maximum.
+	mappings := "mqtt: {mappings: " + mappingList(count) + "}"
+	main := "listen: {mqtt: ':1883'}\n" + mappings
+	cfg, err := loadFiles(t, main, "fleet.yaml", mappings)
+	if err != nil {
+		t.Fatal(exit.Lines(err))
+	}
+
+	if got := cfg.Layout().Mappings; len(got) != count {
+		t.Errorf("the mappings are %v, want each of the %d once", got, count)
+	}
+
+	other := "mqtt: {mappings: [{filter: line-0/#, topic: line-0, store_qos0: false}]}"
+	if _, err := loadFiles(t, main, "fleet.yaml", other); err == nil {
+		t.Error("a mapping with the same filter and other settings is accepted, although it never applies")
 	}
 }

@@ -49,7 +49,7 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 		},
 		{
 			"too many mappings",
-			"mqtt:\n  mappings: [" + strings.Repeat("{filter: a, topic: t}, ", 17) + "]\n",
+			"mqtt:\n  mappings: " + mappingList(17) + "\n",
 			"f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16",
 		},
 		{
