@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/bits"
 	"net"
 	"os"
@@ -147,8 +146,9 @@ func (o *options) inspectDataDir(path string) (host.DataDir, error) {
 	}
 
 	data := host.DataDir{Path: path}
-	if err := data.StatFileSystem(filepath.Dir(o.dir)); err != nil {
-		return data, fileError("cannot create the directory", o.dir, fs.ErrNotExist)
+	parent := filepath.Dir(o.dir)
+	if err := data.StatFileSystem(parent); err != nil {
+		return data, fileError("cannot create the directory", o.dir, fmt.Errorf("create %s first", parent))
 	}
 
 	return data, host.CheckVolume(path)

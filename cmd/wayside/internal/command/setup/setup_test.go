@@ -146,3 +146,13 @@ func TestOnlyAnSDCardGetsALongerQoS0Interval(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingParentDirectoryIsNamed(t *testing.T) {
+	parent := filepath.Join(t.TempDir(), "missing")
+	o := options{dir: filepath.Join(parent, "wayside")}
+
+	_, err := o.inspectDataDir(o.path("data"))
+	if want := "create " + parent + " first"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("inspectDataDir returned %v, want %q", err, want)
+	}
+}
