@@ -76,13 +76,14 @@ func (u *Uplink) Subscribed() (topics []string) {
 // person. That is true of rejected commands once their downlink has accepted one, or is removed. u may be nil.
 func (u *Uplink) HasIncidentEnded(code, reason string) bool {
 	id, isRejection := strings.CutPrefix(code+"/"+reason, rejectionIncident)
-	if !isRejection || u == nil {
-		return isRejection
+	if !isRejection {
+		return false
 	}
 
 	hasID := func(d *route.DownlinkRule) bool { return d.MQTT != "" && downlink.RejectionID(d) == id }
+	isRemoved := u == nil || !slices.ContainsFunc(u.downlinks.rules(), hasID)
 
-	return u.downlinks.rejections.HasEnded(id) || !slices.ContainsFunc(u.downlinks.rules(), hasID)
+	return isRemoved || u.downlinks.rejections.HasEnded(id)
 }
 
 // incidents returns the sums of the counters for health since the start, including those of removed downlinks.

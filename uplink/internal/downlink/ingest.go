@@ -378,7 +378,7 @@ type localEntry struct {
 	deadLetter string // the reason, "" for none
 
 	invalidCommand bool // see api.DownlinkStatus.InvalidCommands
-	rejected       bool // it counts as a Rejection too
+	rejected       bool // the MQTT filter has rejected its key; implies invalidCommand
 }
 
 // fits reports whether local consumers can receive an entry.

@@ -118,7 +118,7 @@ type publishResult struct {
 	bytes          int    // the size of the local entry
 	deadLetter     string // the reason, "" for an entry on the target topic
 	invalidCommand bool   // see api.DownlinkStatus.InvalidCommands
-	rejected       bool   // it counts as a Rejection too
+	rejected       bool   // the MQTT filter has rejected its key; implies invalidCommand
 	number         uint64 // see Worker.published
 	noSchema       bool   // the cloud does not have the entry's schema version
 	duplicate      bool
@@ -718,25 +718,25 @@ func (w *Worker) record(result *publishResult) {
 // recordCommand updates the Rejection of an MQTT downlink. Accepted and rejected commands go to different topics, so
 // their results need not arrive in order.
 func (w *Worker) recordCommand(result *publishResult) {
-	accepted := w.rule.MQTT != "" && result.deadLetter == ""
-	switch {
-	case result.duplicate:
-		return
-	case result.invalidCommand && !result.rejected:
-		w.cfg.Rejections.update(w.rule, func(r *Rejection) { r.Invalid += int64(result.messages) })
-		return
-	case !accepted && !result.rejected:
+	if w.rule.MQTT == "" || result.duplicate {
 		return
 	}
 
-	w.latestCommand = max(w.latestCommand, result.number)
+	accepted := result.deadLetter == ""
+	isLatest := (accepted || result.rejected) && result.number > w.latestCommand
+	if isLatest {
+		w.latestCommand = result.number
+	}
+
 	w.cfg.Rejections.update(w.rule, func(r *Rejection) {
 		if result.rejected {
 			r.Commands += int64(result.messages)
 			r.Reason = result.deadLetter
+		} else if result.invalidCommand {
+			r.Invalid += int64(result.messages)
 		}
 
-		if result.number == w.latestCommand {
+		if isLatest {
 			r.hasEnded = accepted
 		}
 	})
