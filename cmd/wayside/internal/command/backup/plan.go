@@ -360,8 +360,8 @@ func (r *restore) planData(ctx context.Context) (contents string, err error) {
 	isMissing := errors.Is(err, fs.ErrNotExist)
 
 	if r.only == onlyConfig {
-		r.isNewCard = isMissing || isUnused(ctx, dir)
-		if r.isNewCard {
+		r.storeIsLost = isMissing || isUnused(ctx, dir)
+		if r.storeIsLost {
 			r.notes.WriteString("\nThe data directory has no messages. The gateway will tell the cloud that " +
 				"readings from before its next start can be missing.\n")
 		}

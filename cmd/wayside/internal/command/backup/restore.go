@@ -88,7 +88,7 @@ type restore struct {
 	targets      []target        // the files to write; the configuration is last
 	removals     []target        // the drop-ins that the archive lacks; they have no header or content
 	adoptDataDir bool            // the data directory is Wayside's alone, so its owner may be corrected
-	isNewCard    bool            // only the configuration is restored, and the gateway's store is not there
+	storeIsLost  bool            // only the configuration is restored, and the gateway's store is not there
 	notes        strings.Builder // printed after a success
 	unknownOwner string          // a user and group of the archive that this system lacks
 
@@ -152,7 +152,7 @@ func (r *restore) write(ctx context.Context) error {
 	}
 
 	if r.only == onlyConfig {
-		if err := r.markNewCard(); err != nil {
+		if err := r.markLostStore(); err != nil {
 			return err
 		}
 
@@ -186,9 +186,9 @@ func (r *restore) write(ctx context.Context) error {
 	return dir.PreserveOwner(func() error { return boltstore.Restore(dir.Path, r.archive.Time, source, hooks) })
 }
 
-// markNewCard makes the next start tell the cloud that the gateway's store is lost, if it is.
-func (r *restore) markNewCard() error {
-	if !r.isNewCard {
+// markLostStore makes the next start tell the cloud that the gateway's store is lost, if it is.
+func (r *restore) markLostStore() error {
+	if !r.storeIsLost {
 		return nil
 	}
 
