@@ -115,8 +115,10 @@ func (c *Config) UnusedExceptions() (warnings setting.Problems) {
 // RepeatedRoute is an MQTT filter that routes of two files forward to the same cloud topic.
 type RepeatedRoute struct {
 	Filter, Target string
-	Except         string // the exceptions of the route in the file that was asked about, separated by commas
 	OtherFile      string
+
+	// except has the route's exceptions, separated by commas, so that an edit of them yields an unequal value.
+	except string
 }
 
 // RepeatedRoutes returns the filters and targets that the routes of file share with those of another file.
@@ -140,7 +142,9 @@ func (l *Loaded) RepeatedRoutes(file, edgeID string) (repeated []RepeatedRoute) 
 
 			for _, f := range r.MQTT.All() {
 				if slices.Contains(other.MQTT.All(), f) {
-					repeated = append(repeated, RepeatedRoute{f, targets[i], strings.Join(r.Except, ","), files[j]})
+					repeated = append(repeated, RepeatedRoute{
+						Filter: f, Target: targets[i], OtherFile: files[j], except: strings.Join(r.Except, ","),
+					})
 				}
 			}
 		}

@@ -68,8 +68,8 @@ func (s *server) logEdit(changes, effects []string) {
 }
 
 // effects returns sentences about what c does to the stored state that the settings old have left, or an
-// error if c must be refused. losses has those that cost undelivered messages which the configuration of the start
-// keeps. It changes nothing, and does not read s.current.
+// error if c must be refused. losses repeats the sentences that report a loss of undelivered messages; see
+// component.Edit.NoteLoss. It changes nothing, and does not read s.current.
 func (s *server) effects(old config.Settings, c *config.Config) (effects, losses []string, err error) {
 	e := &component.Edit{Site: c.Site(), Changed: old.ChangedKeys(c.Settings())}
 	st := s.store.Stats()
