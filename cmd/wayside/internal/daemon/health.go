@@ -246,7 +246,7 @@ func (m *healthMonitor) load() {
 
 // run checks health at once, periodically, after a signal on changed, and when ctx ends. Each check
 // logs the conditions that have changed; one that is caused by a signal saves the incidents only if one is new
-// or a loss has grown.
+// or has another severity, or if a loss has grown.
 func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, conditions *conditionLog) {
 	ticker := time.NewTicker(incidentSaveInterval)
 	defer ticker.Stop()
@@ -284,8 +284,8 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 	}
 }
 
-// Problems implements health.Source. It waits until a new incident is stored, so that a crash does not remove
-// one that has been shown.
+// Problems implements health.Source. It waits until a new incident or severity is stored, so that a crash does not
+// undo what has been shown.
 func (m *healthMonitor) Problems() edge.Problems {
 	problems, unsaved := m.check()
 	if unsaved != nil {
@@ -324,8 +324,8 @@ func (m *healthMonitor) recordConfirmed() {
 	}
 }
 
-// check returns the current problems. If an incident is new, it also returns a channel that is closed when that is
-// stored.
+// check returns the current problems. If an incident or its severity is new, it also returns a channel that is closed
+// when that is stored.
 func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -386,12 +386,21 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 	m.counters = counters
 
 	for i := range m.incidents {
-		if in := &m.incidents[i]; m.hasEnded != nil && m.hasEnded(in.Code, in.Reason) {
+		in := &m.incidents[i]
+		if in.Severity != edge.SeverityInfo && m.hasEnded != nil && m.hasEnded(in.Code, in.Reason) {
 			in.Severity = edge.SeverityInfo
+			m.markUnsavedLocked()
 		}
 	}
 
 	return conditions
+}
+
+// markUnsavedLocked makes Problems wait for the next save, and run save at its next check.
+func (m *healthMonitor) markUnsavedLocked() {
+	if m.onSaved == nil {
+		m.unsaved, m.onSaved = context.WithTimeout(context.Background(), maxSaveWait)
+	}
 }
 
 // addLocked adds n occurrences to the incident of p.
@@ -400,12 +409,13 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 	if i < 0 {
 		i = len(m.incidents)
 		m.incidents = append(m.incidents, incident{})
-		if m.onSaved == nil {
-			m.unsaved, m.onSaved = context.WithTimeout(context.Background(), maxSaveWait)
-		}
 	}
 
 	old := m.incidents[i]
+	if old.Severity != p.Severity { // also for a new incident
+		m.markUnsavedLocked()
+	}
+
 	next := incident{
 		Code:     p.Code,
 		Reason:   p.Reason,

@@ -192,6 +192,28 @@ func TestRejectedCommandWarnsForADayOfRunningTime(t *testing.T) {
 	}
 }
 
+func TestCrashKeepsTheSeverityThatWasShown(t *testing.T) {
+	store := edgetest.NewMemStore()
+	var reported edge.Problems
+	m := loadMonitor(store, &reported)
+
+	for _, step := range []struct {
+		rejected int64
+		accepted bool // the latest command
+		want     string
+	}{{1, false, "warning"}, {1, true, "ok"}, {2, false, "warning"}} {
+		reported = nil
+		reported.AddIncident("downlink_dead_letters/filter a", edge.SeverityWarning, step.rejected, "command", "rejected")
+		m.hasEnded = func(string, string) bool { return step.accepted }
+
+		shown := healthRecord(m.Problems()).Health
+		afterCrash := healthRecord(loadMonitor(store, new(edge.Problems)).Problems()).Health
+		if shown != step.want || afterCrash != step.want {
+			t.Errorf("%+v: got %s, and %s after a crash", step, shown, afterCrash)
+		}
+	}
+}
+
 func TestInfoDoesNotAddToTheCountOfAnAlarm(t *testing.T) {
 	var reported edge.Problems
 	reported.AddIncident("downlink_dead_letters", edge.SeverityError, 1, "message", "malformed")
