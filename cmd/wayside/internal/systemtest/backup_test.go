@@ -249,12 +249,14 @@ func TestBackupOfOnlyTheConfigurationRestoresNoData(t *testing.T) {
 func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
 	t.Parallel()
 
-	for name, c := range map[string]struct{ hasStore, hasTopic, isRunning bool }{
+	for name, c := range map[string]struct{ hasStore, hasTopic, hasMessage, isRunning bool }{
 		"no store":                   {},
 		"a new installation":         {hasStore: true},
 		"a running new installation": {hasStore: true, isRunning: true},
-		"the gateway's store":        {hasStore: true, hasTopic: true},
-		"the running gateway":        {hasStore: true, hasTopic: true, isRunning: true},
+		"an unused topic":            {hasStore: true, hasTopic: true}, // as after wayside init
+		"a running unused topic":     {hasStore: true, hasTopic: true, isRunning: true},
+		"the gateway's store":        {hasStore: true, hasTopic: true, hasMessage: true},
+		"the running gateway":        {hasStore: true, hasTopic: true, hasMessage: true, isRunning: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -283,6 +285,10 @@ func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
 					createSubscription(t, earlier, "in", "display")
 				}
 
+				if c.hasMessage {
+					run(t, "", "produce", "local", "-m", "21", "--url", earlier.url).want(t, exit.OK, anything, anything)
+				}
+
 				if !c.isRunning {
 					earlier.stop()
 				}
@@ -301,7 +307,7 @@ func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
 			}
 
 			publish(t, newProducer(t, cloud.client(), producerOptions("wayside.gaps")), "end")
-			if !c.hasTopic {
+			if !c.hasMessage {
 				const start = `{"edge":"pump-7","reason":"restored","started":"`
 				if got := receive(t, gaps, 1)[0]; !strings.HasPrefix(got, start) {
 					t.Fatalf("got %s, want the record of a restore without a backup", got)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
+	"wayside/edge/admin/console"
 	"wayside/edge/units"
 	"wayside/uplink"
 )
@@ -380,15 +382,26 @@ func (r *restore) planData(ctx context.Context) (contents string, err error) {
 	return describeContents(dir), nil
 }
 
-// isUnused reports whether a data directory has no store, or that of a new installation, whose broker may be running.
+// isUnused reports whether no topic in a data directory has ever had a message. Empty topics do not count, because an
+// MQTT listener creates one at its first start. The directory's broker may be running.
 func isUnused(ctx context.Context, path string) bool {
-	if dir := (host.DataDir{Path: path}); !dir.InUse() {
-		return describeContents(path) == ""
+	if dir := (host.DataDir{Path: path}); dir.InUse() {
+		var page console.TopicPage
+		err := adminclient.NewLocal(host.SocketPath(path)).Call(ctx, http.MethodGet, console.TopicPagePath, nil, &page)
+		isWritten := func(t console.TopicRow) bool { return t.LastAppend != "" }
+
+		return err == nil && page.Total == len(page.Topics) && !slices.ContainsFunc(page.Topics, isWritten)
 	}
 
-	status, _, err := adminclient.NewLocal(host.SocketPath(path)).Status(ctx)
+	store, err := fsck.Inspect(path)
+	if err != nil {
+		return errors.Is(err, fsck.ErrNoStore)
+	}
+	defer store.Close()
 
-	return err == nil && status.Topics.Count == 0
+	isWritten := func(t edge.TopicSummary) bool { return t.Name.IsTopic() && t.NextIndex > 0 }
+
+	return store.NeedsRepair() == nil && !slices.ContainsFunc(store.Summary().Topics, isWritten)
 }
 
 // isForeign reports whether an entry of a data directory is neither from Wayside nor from a new file system.
