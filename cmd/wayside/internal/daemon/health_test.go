@@ -203,7 +203,8 @@ func TestCrashKeepsTheSeverityThatWasShown(t *testing.T) {
 		want     string
 	}{{1, false, "warning"}, {1, true, "ok"}, {2, false, "warning"}} {
 		reported = nil
-		reported.AddIncident("downlink_dead_letters/filter a", edge.SeverityWarning, step.rejected, "command", "rejected")
+		reported.AddIncident("downlink_dead_letters/filter a", edge.SeverityWarning, step.rejected,
+			"command", "rejected")
 		m.hasEnded = func(string, string) bool { return step.accepted }
 
 		shown := healthRecord(m.Problems()).Health

@@ -286,7 +286,8 @@ func TestConfigurationOnANewCardTellsTheCloudOfARestore(t *testing.T) {
 				}
 
 				if c.hasMessage {
-					run(t, "", "produce", "local", "-m", "21", "--url", earlier.url).want(t, exit.OK, anything, anything)
+					run(t, "", "produce", "local", "-m", "21", "--url", earlier.url).
+						want(t, exit.OK, anything, anything)
 				}
 
 				if !c.isRunning {
