@@ -342,6 +342,7 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 			record.Stopped = stopping
 			record.RestartRequired = record.RestartRequired && !stopping
 			r.SetHealth(record.HealthKey())
+
 			return record.Encode()
 		},
 	})

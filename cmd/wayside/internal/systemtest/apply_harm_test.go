@@ -60,6 +60,7 @@ func TestApplyRefusesAnEditThatDropsABacklog(t *testing.T) {
 	s.restartWith(s.fleet + openAccess)
 	routes := s.fleet
 	s.cloud.stop()
+
 	for range 3 {
 		publish(t, newProducer(t, s.broker.client(), producerOptions("readings")), strings.Repeat("x", 1<<20))
 	}
@@ -149,6 +150,7 @@ func TestApplyRefusesAnEditThatLeavesClientsNoListener(t *testing.T) {
 	s.wantAccepted(base)
 
 	s.broker.connectMQTT("plug", "").Ping()
+
 	for _, listen := range []string{
 		"mqtt: ''", "mqtt: '" + unusedAddress(t) + "'", "mqtt: '127.0.0.2:" + port + "'",
 		"mqtt: '', mqtt_ws: '" + mqtt + "'",
@@ -227,6 +229,7 @@ func TestApplyLooksUpTheTargetsOfActiveTopics(t *testing.T) {
 	t.Parallel()
 	s := startApplySite(t)
 	cloud := serveWithAuth(t)
+
 	for _, topic := range []string{"wayside.gaps", "readings"} {
 		cloud.request("root", "PUT /admin/v2/persistent/plant/line/"+topic)
 		cloud.request("root", "POST /admin/v2/persistent/plant/line/"+topic+`/permissions/other ["produce"]`)

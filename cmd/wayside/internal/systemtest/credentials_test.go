@@ -115,6 +115,7 @@ func TestServesWithoutCredentials(t *testing.T) {
 
 func TestReloadRefusesATokenThatCannotUseTheWorkingTopics(t *testing.T) {
 	t.Parallel()
+
 	for name, setting := range map[string]string{
 		"route":    "uplink.routes=[{from: a, to: plant/line/t}, {from: unused, to: no/such/topic}]",
 		"downlink": "uplink.downlinks=[{from: plant/line/t, to: commands}]",
@@ -146,6 +147,7 @@ func TestReloadRefusesATokenThatCannotUseTheWorkingTopics(t *testing.T) {
 			})
 
 			install("other") // It can log in, but has no permission.
+
 			for range 2 {
 				run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "persistent://plant/line/")
 			}

@@ -157,6 +157,7 @@ func (r *restore) write(ctx context.Context) error {
 		}
 
 		r.replacing = true
+
 		return r.commitFiles()
 	}
 

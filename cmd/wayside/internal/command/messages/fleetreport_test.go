@@ -207,6 +207,7 @@ configuration differs from ffffffffffff (4 gateways): early-b (cccccccccccc)
 	}
 
 	report.writeMetrics(&metrics, true)
+
 	for _, series := range []string{
 		`drop_in{gateway="missed",file="fleet.yaml",hash="22222222"} 1`,
 		`restart_required{gateway="restart"} 1`,
