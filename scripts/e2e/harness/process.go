@@ -49,9 +49,9 @@ func BothWays(t *testing.T, test func(t *testing.T, sdCard bool)) {
 	}
 }
 
-// UseUpCommitBurst causes the syncs that the commit delay of Config.SDCard allows without a delay after a start. publish
-// must store a message and wait for its acknowledgement, so that each call takes a sync of its own. The burst regains a
-// sync in each commit delay that passes without one.
+// UseUpCommitBurst causes the syncs that the commit delay of Config.SDCard allows without a delay after a start.
+// publish must store a message and wait for its acknowledgement, so that each call takes a sync of its own. The burst
+// regains a sync in each commit delay that passes without one.
 func UseUpCommitBurst(t *testing.T, publish func()) {
 	t.Helper()
 
