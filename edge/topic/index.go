@@ -214,7 +214,7 @@ func boundariesOf(e *edge.Entry) (start, end boundary) {
 func (x *Index) probe(
 	ctx context.Context, ledgers edge.LedgerList, want edge.Range,
 ) (start, end boundary, found bool, err error) {
-	result, lease, err := x.fetch(ctx, ledgers, want, 1)
+	result, lease, err := x.topic.fetch(ctx, ledgers, want, 1)
 	defer lease.Release()
 
 	if len(result.Entries) == 0 {
@@ -227,10 +227,9 @@ func (x *Index) probe(
 }
 
 // fetch returns the first entries in want from the cache, or else from the log.
-func (x *Index) fetch(
+func (t *Topic) fetch(
 	ctx context.Context, ledgers edge.LedgerList, want edge.Range, maxEntries int,
 ) (edge.ReadResult, memory.Lease, error) {
-	t := x.topic
 	ranges := []edge.Range{want}
 	if entries, bytes, ok := t.env.cache.Read(t, ranges, maxEntries, dispatch.MaxReadBytes); ok {
 		lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, bytes)
@@ -286,7 +285,7 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 			break
 		}
 
-		result, lease, err := x.fetch(ctx, ledgers, edge.Range{First: p, Last: ledger.End()},
+		result, lease, err := t.fetch(ctx, ledgers, edge.Range{First: p, Last: ledger.End()},
 			int(min(to-from, dispatch.MaxReadEntries)))
 		if err == nil && max(from, end.index) < firstIndex(t.log.Ledgers()) {
 			err = fmt.Errorf("%w: message %d of topic %s has been trimmed",
