@@ -38,6 +38,13 @@ type source struct {
 	flush       atomic.Bool   // the messages stored so far must not linger; any goroutine may set it
 	lingerUntil time.Time     // zero unless messages linger
 	dueUpTo     edge.Position // the entries up to here have lingered long enough
+	measured    measurement   // of the entries that linger, or that did so last
+}
+
+// measurement is the size of a range of entries.
+type measurement struct {
+	edge.Range
+	bytes int64 // includes messageOverhead
 }
 
 // head describes the first message of a batch.
@@ -263,9 +270,8 @@ func (s *source) due(failing bool) bool {
 // lingers reports whether the messages neither fill a batch nor have waited for the route's linger time. A small
 // backlog quota ends the wait early, because it would refuse producers or drop the messages.
 func (s *source) lingers(r topic.Readable) bool {
-	size := r.Bytes + r.Messages*messageOverhead
-	fillsBatch := size >= int64(cmp.Or(s.link.opts.MaxBatchBytes, lingerBytes))
-	if fillsBatch || s.topic().Retention().NearsSizeQuota(size) {
+	estimate := r.Bytes + r.Messages*messageOverhead // quotas go by the estimate
+	if s.topic().Retention().NearsSizeQuota(estimate) || s.fillsBatch(r.Range) {
 		return false
 	}
 
@@ -284,6 +290,28 @@ func (s *source) lingers(r topic.Readable) bool {
 	}
 
 	return time.Now().Before(s.lingerUntil)
+}
+
+// fillsBatch reports whether the waiting entries are large enough to end the linger time, or cannot be read. It reads
+// those that it has not measured before, because one large message distorts the estimate for its whole ledger.
+func (s *source) fillsBatch(waiting edge.Range) bool {
+	m := &s.measured
+	hasOnlyGrown := m.bytes > 0 && m.First == waiting.First && !waiting.Last.Less(m.Last)
+	if !hasOnlyGrown {
+		*m = measurement{Range: edge.Range{First: waiting.First, Last: waiting.First.Before()}}
+	}
+
+	full := int64(cmp.Or(s.link.opts.MaxBatchBytes, lingerBytes))
+	added := edge.Range{First: m.Last.Next(), Last: waiting.Last}
+	messages, bytes, err := s.topic().Measure(s.ctx, added, full-m.bytes)
+	if err != nil {
+		return true // the read for the batch handles the error
+	}
+
+	m.Last = waiting.Last
+	m.bytes += bytes + messages*messageOverhead
+
+	return m.bytes >= full
 }
 
 // wakeAt returns when waiting messages may become due, or zero.

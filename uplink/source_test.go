@@ -90,6 +90,41 @@ func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
 	}
 }
 
+// The large message stays in the ledger, whose average entry then exceeds lingerBytes.
+func TestSmallMessagesLingerAfterALargeOne(t *testing.T) {
+	t.Parallel()
+	fx, o := newLingerFixture(t, nil)
+	setUptime(fx, time.Minute)
+	fx.restart(o)
+
+	fx.padding = 1_000_000
+	fx.batch("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	fx.awaitDrained("in-a")
+
+	fx.publish("in-a", 1, 11)
+	fx.awaitLingering("in-a", 10)
+	fx.restart(o)
+	fx.publish("in-a", 11, 21)
+	fx.awaitLingering("in-a", 20)
+
+	fx.flush()
+	fx.expect("out-a", 21)
+}
+
+func TestLargeMessageEndsALingerAfterManySmallOnes(t *testing.T) {
+	t.Parallel()
+	fx, _ := newLingerFixture(t, nil)
+	fx.publish("in-a", 0, 5)
+	fx.awaitLingering("in-a", 5)
+	fx.flush()
+	fx.awaitDrained("in-a")
+
+	fx.padding = lingerBytes
+	fx.batch("in-a", 5, 6)
+	fx.expect("out-a", 6)
+}
+
 func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
 	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)

@@ -39,6 +39,39 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 	return result.Entries[0], nil
 }
 
+// Measure reads the entries in want, and returns their exact numbers of messages and stored bytes. It may stop once it
+// has counted maxBytes. It blocks on the store and on read memory, and fails if an entry is missing or damaged.
+func (t *Topic) Measure(ctx context.Context, want edge.Range, maxBytes int64) (messages, bytes int64, err error) {
+	ledgers := t.log.Ledgers()
+
+	for bytes < maxBytes {
+		first, ok := ledgers.AtOrAfter(want.First)
+		if !ok || want.Last.Less(first) {
+			break
+		}
+
+		want.First = first
+		result, lease, err := t.fetch(ctx, ledgers, want, dispatch.MaxReadEntries)
+		if err != nil {
+			return 0, 0, err
+		}
+
+		for i := range result.Entries {
+			e := &result.Entries[i]
+			messages += int64(e.Meta.Messages)
+			bytes += int64(len(e.Data))
+			want.First = e.Position.Next()
+		}
+
+		lease.Release()
+		if len(result.Entries) == 0 || len(result.Lost) > 0 {
+			return 0, 0, fmt.Errorf("%w: at or after %v of topic %s", edge.ErrMessageNotFound, first, t.name)
+		}
+	}
+
+	return messages, bytes, nil
+}
+
 // Peek is like Topic.Entry for the nth unacknowledged entry of a subscription, counting from 1.
 func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.Entry, error) {
 	s, err := ss.get(ctx, name)
