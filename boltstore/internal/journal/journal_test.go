@@ -2,6 +2,7 @@ package journal
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -262,6 +263,29 @@ func TestReleasedSegmentsAreRecycled(t *testing.T) {
 
 	if lastLSN != rounds || len(gaps) > 0 {
 		t.Errorf("last LSN = %d, gaps %v; want the last appended and no gaps", lastLSN, gaps)
+	}
+}
+
+// Larger segments would leave a small journal with too few of them.
+func TestSegmentsShrinkAfterTheirSizeWasLowered(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.SegmentBytes = 2 * minSegment })
+	const rounds = 300
+	fill := func() {
+		for i := range rounds {
+			at := fx.mustAppend(testPayload(i, 3000))
+			if err := errors.Join(fx.log.Prepare(), fx.log.Release(at.Segment)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+
+	fill()
+	fx.opts.SegmentBytes = minSegment
+	fx.open(rounds)
+	fill()
+
+	if n := fx.log.UsedBytes(); n != minSegment {
+		t.Errorf("the segment in use has %d bytes, want %d", n, minSegment)
 	}
 }
 

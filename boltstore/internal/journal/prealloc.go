@@ -325,7 +325,7 @@ func (p *preallocator) keepOrDelete(s *segment) error {
 	p.mu.Unlock()
 
 	path := filepath.Join(p.opts.Dir, segmentName(s.number))
-	wanted := spares < p.opts.MaxRecycled && s.size >= p.opts.SegmentBytes
+	wanted := spares < p.opts.MaxRecycled && s.size >= p.opts.SegmentBytes && !p.canShrink(s)
 	if p.keepsFiles() {
 		wanted = s.size >= p.minPrepared()
 	}
@@ -348,6 +348,12 @@ func (p *preallocator) keepOrDelete(s *segment) error {
 	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
 
 	return nil
+}
+
+// canShrink reports whether a segment is larger than Options.SegmentBytes, and the disk has room for a replacement.
+// Reusing such files would keep the segments of an earlier size forever.
+func (p *preallocator) canShrink(s *segment) bool {
+	return s.size > p.opts.SegmentBytes && vfs.DiskFree(p.opts.Dir) > s.size
 }
 
 // readyBytes returns the size of the next segment if it needs no allocation, or else 0.
