@@ -34,7 +34,9 @@ storage:
   # the main file is too fragmented for a message; recovery keeps a damaged file; or you lower the limit below the
   # present backlog.
   file_limit: 0
-  # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
+  # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows. It also sets
+  # the size of the journal, which every start reads: five times this value, but at least 42MiB and at most 128MiB more
+  # than this value. On an SD card, init writes 8MiB.
   keep_acked: 32MiB
   # Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers wait), fail
   # (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).
@@ -45,7 +47,7 @@ storage:
   # 0s, MQTT subscribers get a QoS 1 message before its sync. See docs/concepts/delivery-guarantees.md.
   commit_delay: 0s
   # Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The journal keeps
-  # two spare segments. 0: a quarter of the journal, at most 16MiB.
+  # two spare segments. 0: a quarter of the journal, from 14MiB to 16MiB, but at most 1/32 of the file limit.
   segment_size: 0
   # The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status, dashboard and
   # metrics. With 0, there is a forecast only if the broker recognizes the storage device as flash. It then assumes 250

@@ -125,7 +125,7 @@ func ReadProc(pid int, file, field string) (value float64, err error) {
 		return 0, err
 	}
 
-	_, rest, _ := strings.Cut(string(text), "\n"+field+":")
+	_, rest, _ := strings.Cut("\n"+string(text), "\n"+field+":")
 	_, err = fmt.Sscan(rest, &value)
 
 	return value, err

@@ -33,7 +33,8 @@ type Config struct {
 func (c Config) CommandLine() []string {
 	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
 	if c.SDCard {
-		serve = append(serve, Set("storage.commit_delay=100ms", "mqtt.qos0_sync_interval=1s")...)
+		serve = append(serve, Set(
+			"storage.commit_delay=100ms", "storage.keep_acked=8MiB", "mqtt.qos0_sync_interval=1s")...)
 	}
 
 	return slices.Concat(c.Command, serve, c.Args)

@@ -204,25 +204,24 @@ func TestBuiltPowerCut(t *testing.T) {
 	})
 }
 
-// This is TestBuiltPowerCut with a commit delay and the default sizes, after the journal has begun to reuse its
+// This is TestBuiltPowerCut with the settings and sizes of an SD card, after the journal has begun to reuse its
 // segments.
-func TestBuiltPowerCutWithTheDefaultJournal(t *testing.T) {
+func TestBuiltPowerCutWithAFullJournal(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("each cut writes the whole journal; run scripts/e2e/mqttload/run faults")
 	}
 
-	const journalMiB, segmentMiB = 160, 16
 	config := harness.Config{Dir: t.TempDir(), SDCard: true}
 	b := startBrokerWith(t, config)
-	b.publishNoise(journalMiB + 4*segmentMiB)
+	b.publishNoise(turnedJournalMiB)
 	b.Stop()
 
 	segments, _ := filepath.Glob(filepath.Join(config.Dir, "journal-*")) // the pattern is valid
-	if len(segments) < journalMiB/segmentMiB {
+	if len(segments) < cardJournalMiB/cardSegmentMiB {
 		t.Fatalf("the journal has only the segments %v", segments)
 	}
 
-	testPowerCuts(t, config, 60, 2*segmentMiB)
+	testPowerCuts(t, config, 60, 2*cardSegmentMiB)
 }
 
 // publishNoise stores data that cannot be compressed, in a topic that no MQTT client or route reads.

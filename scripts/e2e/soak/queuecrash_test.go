@@ -63,7 +63,7 @@ const (
 const queueSiteConfig = `
 edge: {id: gateway}
 listen: {mqtt: %q}
-storage: {quota: %s, when_full: drop-oldest, keep_acked: 1MiB, segment_size: 1MiB}
+storage: {quota: %s, when_full: drop-oldest, segment_size: 1MiB}
 uplink: {url: "pulsar://%s", routes: [%s]}
 `
 
@@ -324,7 +324,7 @@ func (s *queueSite) start(isRecorded bool) {
 			[]string{"-e", "inject=fdatasync:delay_enter=5ms"})
 	}
 
-	config := s.clock.Config(s.data, "-c", s.configFile, "--set", frequentChecks)
+	config := s.clock.Config(s.data, "-c", s.configFile, "--set", frequentChecks, "--set", "storage.keep_acked=1MiB")
 	config.Command = slices.Concat(wrapper, config.Command)
 	config.SDCard = s.sdCard
 	s.broker = harness.StartBrokerWith(s.t, config)

@@ -100,7 +100,7 @@ func (f *monitoredFleet) startEdited(name, routes string, settings ...string) *e
 	settings = append(settings,
 		"listen.mqtt="+g.mqttAddr, "listen.mqtt_tls=", "listen.pulsar_tls=", "listen.admin_tls="+harness.FreeAddr(),
 		"auth.anonymous_role=admin", "auth.superuser_roles=[admin]",
-		"storage.commit_delay=100ms",
+		"storage.commit_delay=100ms", "storage.keep_acked=8MiB",
 		"uplink.url=pulsar://"+f.siteLink.Addr(),
 		"uplink.auth.token_file="+f.token(name),
 		"uplink.status.to="+f.statusTopic(),

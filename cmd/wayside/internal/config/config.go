@@ -187,7 +187,8 @@ func (s *Storage) keys() []setting.Key {
 			recovery keeps a damaged file; or you lower the limit below the present backlog.`},
 		{Path: "storage.keep_acked", Value: setting.Size(&s.KeepAcked, 0, setting.MaxDisk), Default: "32MiB",
 			Help: `Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space
-			allows.`},
+			allows. It also sets the size of the journal, which every start reads: five times this value, but at least
+			42MiB and at most 128MiB more than this value. On an SD card, init writes 8MiB.`},
 		{Path: "storage.when_full", Value: whenFull(&s.WhenFull), Default: "hold",
 			Help: `Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers
 			wait), fail (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).`},
@@ -199,7 +200,8 @@ func (s *Storage) keys() []setting.Key {
 			docs/concepts/delivery-guarantees.md.`},
 		{Path: "storage.segment_size", Value: setting.SizeOrZero(&s.SegmentSize, minSegment, maxSegment),
 			Help: `Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The
-			journal keeps two spare segments. 0: a quarter of the journal, at most 16MiB.`},
+			journal keeps two spare segments. 0: a quarter of the journal, from 14MiB to 16MiB, but at most 1/32 of the
+			file limit.`},
 		{Path: "storage.flash_tbw", Value: setting.SizeOrZero(&s.FlashTBW, 1<<30, 1<<56),
 			Help: `The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status,
 			dashboard and metrics. With 0, there is a forecast only if the broker recognizes the storage device as

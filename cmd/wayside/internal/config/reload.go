@@ -78,7 +78,7 @@ func (c *Config) Settings() Settings {
 // machineKeys differ between gateways with the same job, because wayside init derives them from the machine.
 var machineKeys = []string{
 	"edge.id", "storage.path", "storage.quota", "storage.commit_delay", "mqtt.qos0_sync_interval", "limits.memory",
-	"clock.mode",
+	"clock.mode", "storage.keep_acked",
 }
 
 // Hash identifies the configuration in 12 hex digits. It covers the keys that differ from their defaults, so that a

@@ -16,6 +16,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/broker"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 )
 
@@ -99,6 +100,33 @@ func TestDefaultJournalOutlastsTheAcknowledgedMessagesOfAnMQTTSite(t *testing.T)
 	kept := s.Storage.KeepAcked + store.LedgerBytes
 	if need := copies*kept + segment; store.JournalBytes < need {
 		t.Errorf("the journal has %d MiB, want at least %d", store.JournalBytes>>20, need>>20)
+	}
+}
+
+func TestJournalIsSizedFromKeepAcked(t *testing.T) {
+	const mib = 1 << 20
+
+	for name, c := range map[string]struct{ keepAcked, fileLimit, journal, segment int64 }{
+		"the default":         {32 * mib, 6144 * mib, 160 * mib, 16 * mib},
+		"an SD card":          {8 * mib, 6144 * mib, 42 * mib, 14 * mib},
+		"a busier site":       {12 * mib, 6144 * mib, 60 * mib, 15 * mib},
+		"nothing kept":        {0, 6144 * mib, 42 * mib, 14 * mib},
+		"much kept":           {512 * mib, 6144 * mib, 640 * mib, 16 * mib},
+		"the most kept":       {setting.MaxDisk, 6144 * mib, 768 * mib, 16 * mib},
+		"just enough room":    {8 * mib, 448 * mib, 42 * mib, 14 * mib},
+		"a small store":       {8 * mib, 192 * mib, 24 * mib, 6 * mib},
+		"the smallest store":  {8 * mib, 2 * mib, 256 << 10, 64 << 10},
+		"an unaligned amount": {12*mib + 1, 6144 * mib, 60*mib + 5, 15 * mib},
+	} {
+		s := &server{log: slog.New(slog.DiscardHandler)}
+		s.Config = config.Default()
+		s.Storage.KeepAcked = c.keepAcked
+		s.Storage.FileLimit = c.fileLimit
+
+		if o := s.storeOptions(); o.JournalBytes != c.journal || o.JournalSegment != c.segment {
+			t.Errorf("%s: a journal of %d bytes with segments of %d, want %d and %d",
+				name, o.JournalBytes, o.JournalSegment, c.journal, c.segment)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -51,7 +52,8 @@ func (s *server) storeOptions() boltstore.Options {
 	// Trimming deletes whole ledgers, so limit a ledger to a quarter of keep_acked.
 	o.LedgerBytes = min(o.LedgerBytes, max(min(s.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
 	o.JournalBytes = journalBytes(s.Storage.KeepAcked, o.FileLimit)
-	o.JournalSegment = s.Storage.SegmentSize / segmentAlignment * segmentAlignment
+	segment := cmp.Or(s.Storage.SegmentSize, segmentBytes(o.JournalBytes, o.FileLimit))
+	o.JournalSegment = segment / segmentAlignment * segmentAlignment
 
 	return o
 }
@@ -104,13 +106,31 @@ func (s *server) resolveEdgeID() error {
 // segmentAlignment is the granularity of journal segment sizes, in bytes.
 const segmentAlignment = 4096
 
-// journalOverhead is the journal space needed in addition to the default keep_acked, so that acknowledged data is
-// trimmed before it has to be copied out of the journal. The journal holds an MQTT message up to three times: in its
-// topic, in the queue of its route, and in the queues of sessions. Those copies are trimmed early, but a segment is
-// freed only whole, and so is the oldest ledger of the topic.
-const journalOverhead = 128 << 20
+// Every start reads the whole journal, so it should be small. But acknowledged data must be trimmed before it has to be
+// copied out of the journal. The journal holds an MQTT message up to three times: in its topic, in the queue of its
+// route, and in the queues of sessions. Those copies are trimmed early, but a segment is freed only whole, and so is
+// the oldest ledger of the topic.
+const (
+	journalFactor      = 5         // the ratio of the journal to keep_acked
+	maxJournalOverhead = 128 << 20 // the most that the journal has in addition to keep_acked
+	minJournal         = 3 * minSegment
+)
+
+// The bounds of the default segment size. A backup fails if the journal grows by more than two segments while it is
+// copied, so a segment must hold two messages of the default limits.message_size. The smallest journal is as large as
+// a start that reads at most 50 MB allows, because a smaller one copies more messages out before they are trimmed.
+const (
+	minSegment = 14 << 20
+	maxSegment = 16 << 20
+)
 
 // journalBytes returns the journal size, which is at most an eighth of the file limit.
 func journalBytes(keep, limit int64) int64 {
-	return min(keep+journalOverhead, limit/8)
+	wanted := min(journalFactor*keep, keep+maxJournalOverhead)
+	return min(max(wanted, minJournal), limit/8)
+}
+
+// segmentBytes returns the default segment size, which is at most 1/32 of the file limit.
+func segmentBytes(journal, limit int64) int64 {
+	return min(max(journal/4, minSegment), maxSegment, limit/32)
 }

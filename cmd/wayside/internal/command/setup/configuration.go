@@ -118,6 +118,9 @@ func wearKeys(medium host.Medium) string {
 	return `  # The least average time between syncs, which wear out an SD card. On a busy site, an acknowledgement
   # can wait this long. Local MQTT subscribers of QoS 0 and 1 messages do not wait.
   commit_delay: 100ms
+  # Acknowledged messages that stay readable, and that a corrected route can still send: about 50,000 readings.
+  # A start reads about five times this much from the card. Raise it on a busy site. Without this setting it is 32MiB.
+  keep_acked: 8MiB
 
 mqtt:
   # QoS 0 messages share one sync in this time, so a power cut can lose those of the last second.

@@ -133,6 +133,26 @@ func TestOnlyAnSDCardGetsAClockThatNeedsNTP(t *testing.T) {
 	}
 }
 
+func TestOnlyAnSDCardKeepsFewerAcknowledgedMessages(t *testing.T) {
+	defaults := config.Default()
+	const mib = 1 << 20
+
+	for medium, want := range map[host.Medium]int64{host.SDCard: 8 * mib, host.SSD: 32 * mib} {
+		cfg, err := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}.Load(noVariables)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if cfg.Storage.KeepAcked != want {
+			t.Errorf("medium %d: got %d, want %d", medium, cfg.Storage.KeepAcked, want)
+		}
+
+		if cfg.Hash() != defaults.Hash() {
+			t.Errorf("medium %d changes the hash by which a fleet compares configurations", medium)
+		}
+	}
+}
+
 func TestOnlyAnSDCardGetsALongerQoS0Interval(t *testing.T) {
 	for medium, want := range map[host.Medium]string{host.SDCard: "1s", host.SSD: "250ms", host.OtherMedium: "250ms"} {
 		input := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}
