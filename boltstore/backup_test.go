@@ -542,6 +542,38 @@ func TestBackupAfterALargeMessageSurvivesTheNextAppend(t *testing.T) {
 	must(t, errors.Join(b.Check(), b.Release()))
 }
 
+// In a small journal, two segments hold only a short burst of large messages.
+func TestBackupSurvivesThreeMoreSegmentsUnlessTheStoreIsNearlyFull(t *testing.T) {
+	for name, c := range map[string]struct {
+		quota    int64
+		segments int64
+	}{"room": {64 << 20, 3}, "nearly full": {16 << 10, 2}} {
+		t.Run(name, func(t *testing.T) {
+			o := testOptions(t)
+			o.Quota = c.quota
+			o.FileLimit = 128 << 20
+			s := mustOpen(t, o)
+			l := mustOpenLog(t, s, "a", "sub")
+			message := strings.Repeat("x", int(o.JournalSegment/3))
+			mustAppend(t, l, message)
+
+			b := &backup.Backup{Dir: o.Path}
+			must(t, s.snapshotter.take(t.Context(), b))
+			defer func() { must(t, b.Release()) }()
+
+			survived := int64(0)
+			for b.Check() == nil {
+				survived = s.table.Journal.UsedBytes()
+				mustAppend(t, l, message)
+			}
+
+			if want := o.JournalBytes + c.segments*o.JournalSegment; survived != want {
+				t.Errorf("the backup survived a journal of %d bytes, want %d", survived, want)
+			}
+		})
+	}
+}
+
 // Root restores into a directory whose owner can replace any file by a link.
 func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
 	dir := t.TempDir()

@@ -277,6 +277,11 @@ func (s *snapshotter) journalCheck() func() error {
 	withNextSegment := min(used+s.store.opts.JournalSegment, 2*usual) // see reserveJournal
 	limit := max(usual, used, withNextSegment)
 
+	// Appends are accepted up to twice the usual limit, but only a store with room has the space for a further segment.
+	if !s.store.capacity.isNearlyFull() {
+		limit = max(limit, usual+s.store.opts.JournalSegment)
+	}
+
 	return func() error {
 		if journal.UsedBytes() > limit {
 			return errBackupTooSlow

@@ -116,7 +116,7 @@ const (
 	minJournal         = 3 * minSegment
 )
 
-// The bounds of the default segment size. A backup fails if the journal grows by more than two segments while it is
+// The bounds of the default segment size. A backup fails if the journal grows by more than three segments while it is
 // copied, so a segment must hold two messages of the default limits.message_size. The smallest journal is as large as
 // a start that reads at most 50 MB allows, because a smaller one copies more messages out before they are trimmed.
 const (
