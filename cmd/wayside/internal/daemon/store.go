@@ -113,15 +113,17 @@ const segmentAlignment = 4096
 const (
 	journalFactor      = 5         // the ratio of the journal to keep_acked
 	maxJournalOverhead = 128 << 20 // the most that the journal has in addition to keep_acked
-	minJournal         = 3 * minSegment
+
+	// minJournal is the largest journal with which a start reads at most 50 MB. A smaller one would copy more messages
+	// out before they are trimmed.
+	minJournal = 3 * minDefaultSegment
 )
 
-// The bounds of the default segment size. A backup fails if the journal grows by more than three segments while it is
-// copied, so a segment must hold two messages of the default limits.message_size. The smallest journal is as large as
-// a start that reads at most 50 MB allows, because a smaller one copies more messages out before they are trimmed.
+// The bounds of the default segment size. A backup fails if the journal grows by more than a few segments while it is
+// copied, so a segment must hold two messages of the default limits.message_size.
 const (
-	minSegment = 14 << 20
-	maxSegment = 16 << 20
+	minDefaultSegment = 14 << 20
+	maxDefaultSegment = 16 << 20
 )
 
 // journalBytes returns the journal size, which is at most an eighth of the file limit.
@@ -132,5 +134,5 @@ func journalBytes(keep, limit int64) int64 {
 
 // segmentBytes returns the default segment size, which is at most 1/32 of the file limit.
 func segmentBytes(journal, limit int64) int64 {
-	return min(max(journal/4, minSegment), maxSegment, limit/32)
+	return min(max(journal/4, minDefaultSegment), maxDefaultSegment, limit/32)
 }
