@@ -84,6 +84,7 @@ func (b *broker) checkPictures(cloudAddr string, want promise) {
 
 	payloads := inCloud(b)
 	checkStreams(b.t, "cloud", payloads, map[string]promise{"camera": want})
+
 	for _, payload := range payloads {
 		if _, n := parseNumbered(b.t, payload); payload != picture(n).Payload {
 			b.t.Errorf("picture %d has changed", n)
@@ -105,6 +106,7 @@ func TestBuiltKillsDuringBackupsBesideTheLargestMessages(t *testing.T) {
 	for range size(4, 30) {
 		finish := b.beginBackup()
 		camera := b.connect("")
+
 		for range 1 + rng.IntN(2) {
 			camera.Publish(picture(want.count))
 			want.count++
