@@ -287,7 +287,9 @@ func (s *site) checkCursors() {
 		s.check(err)
 	}
 
-	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
+	// A rule acknowledges its input after 55 seconds. With a commit delay, its cursor is saved up to 11 seconds later.
+	const saveTimeout = 80 * time.Second
+	if !s.eventually(saveTimeout, func() bool { return backlog() < before+probeBytes }) {
 		var status json.RawMessage
 		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
 		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; status: %s",
