@@ -15,8 +15,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// stagedEdit is what installing a drop-in changes. Only that is judged, so a problem that the files already have is no
-// reason to refuse the drop-in.
+// stagedEdit is the change of the configuration that installing a drop-in would make. A problem that the files already
+// have is no reason to refuse the drop-in.
 type stagedEdit struct {
 	file    string           // the path at which the drop-in would be installed
 	before  *config.Loaded   // that of the present files, or the running one if they are invalid

@@ -284,8 +284,8 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 	}
 }
 
-// Problems implements health.Source. It waits until a new incident or severity is stored, so that a crash does not
-// undo what has been shown.
+// Problems implements health.Source. It waits until a new incident or severity is stored, so that a reported
+// problem survives a crash.
 func (m *healthMonitor) Problems() edge.Problems {
 	problems, unsaved := m.check()
 	if unsaved != nil {
