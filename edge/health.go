@@ -167,6 +167,22 @@ type TopicLoss struct {
 	Entries  int64  `json:"entries"`
 }
 
+// Health code topic_quarantined (Storage, error): A damaged topic refuses writes.
+// Action: Restart the broker to repair it.
+
+// Health code commit_discarded (Storage, info): The start discarded an incomplete last commit. Shown until the next
+// start.
+// Action: This is normal after a power cut. The commit held no acknowledged messages, unless the storage device
+// ignores syncs or has [damaged that commit](docs/concepts/storage.md#damage). If there was no power cut, check the
+// storage device.
+
+// Health code messages_lost (Losses, error): Stored messages, or records of MQTT queues, sessions or retained
+// messages, are lost to storage damage. Each counts once; `wayside status --all` names the topics. If a route or a
+// rule still needed the message, `uplink_messages_lost` or `rule_input_lost` counts it too.
+
+// Health code metadata_lost (Losses, error): A subscription's position, a policy, a schema or other metadata is lost.
+// The log names each one and its replacement.
+
 // AddProblems appends the health problems that d causes.
 func (d *Damage) AddProblems(problems *Problems) {
 	if d.Messages > 0 {

@@ -47,6 +47,47 @@ func changedFields(alteredBy [api.NumAlterations]int64) (n int64) {
 	return n
 }
 
+// Health code uplink_stalled (Uplink, warning): A local failure such as an invalid `schema_file` stops forwarding, one
+// message is too large for a slow link, or a route gives a topic an invalid cloud name.
+// Action: See the message.
+
+// Health code uplink_backlog_growing (Uplink, warning): A backlog has grown for two minutes although the link is up.
+// Action: Set `compression: zstd`, raise a rate limit, or forward less with a [rule](docs/guides/rules.md).
+
+// Health code uplink_topics_deferred (Uplink, warning): The routes match more stored topics than fit into
+// `limits.memory`. The rest keep their messages on disk.
+// Action: Raise the limit or narrow the routes; see [many topics](docs/guides/forwarding.md#many-topics).
+
+// Health code uplink_status_failed (Uplink, warning): [Status records](docs/operations/monitoring.md#status-records)
+// do not reach the cloud. Messages are not affected.
+// Action: Fix the cause that the message names. `wayside reload` retries at once.
+
+// Health code downlink_dead_letters (Incidents, error): Cloud messages were dead-lettered. A warning while the latest
+// command of a downlink was [rejected by its `mqtt`
+// filter](docs/guides/commands.md#messages-that-a-downlink-cannot-store). Only `info` once that downlink has accepted
+// a command, and for a command with an invalid MQTT property.
+
+// Health code downlink_position_unknown (Incidents, warning): After an
+// [edit](docs/operations/changing-settings.md#downlinks) or a restore, a downlink could not find out where to
+// continue. Commands may have been repeated, or may wait in its former subscription. The log says which.
+
+// Health code downlink_schema_missing (Incidents, warning): Cloud messages were stored without their schema version,
+// which the cloud does not have.
+
+// Health code uplink_messages_altered (Incidents, warning): Messages were forwarded with a [changed
+// field](docs/concepts/delivery-guarantees.md#message-fidelity). Only `info` for an [unverified
+// time](docs/concepts/time.md#waiting-for-ntp).
+
+// Health code uplink_possible_duplicates (Incidents, warning): Messages that are queued or sent may reach the cloud
+// twice, because an earlier send cannot be ruled out, as in a copy of the data directory. The log says why. Only
+// `info` for the backlog of a restored backup, which keeps its IDs.
+
+// Health code uplink_keys_unreadable (Losses, warning): `mqtt` routes skipped messages because their message keys
+// cannot be read, as in an encrypted batch. Disable batching in that producer.
+
+// Health code uplink_edge_id_conflict (Incidents, warning): Another sender has used this gateway's producer name: a
+// gateway with the same `edge.id`, this gateway before a disk image was written back, or a client with a stolen token.
+
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
 // altered messages belongs here.
 func (s *Status) Problems() edge.Problems {
@@ -152,6 +193,27 @@ func (s *Status) ReasonCode() string {
 // maxReasons bounds the problems of one code.
 const maxReasons = 3
 
+// Health code uplink_offline (Uplink, warning): The cloud is unreachable, is not ready, or does not confirm messages.
+// Action: Nothing, if the outage is expected. The uplink reconnects by itself. Otherwise check `uplink.url` with
+// `wayside doctor`.
+
+// Health code uplink_refused (Uplink, warning): The cloud refuses the credentials, a topic or a namespace, or has
+// reached a limit such as `maxProducersPerTopic`. Or it has migrated a topic to another cluster, or advertises an
+// address that leads to the gateway itself.
+// Action: As the message says: [replace the token](docs/guides/fleet.md#rotate-a-token), correct the route's `to`,
+// [prepare the cluster](docs/guides/pulsar.md#prepare-the-cluster), or set `uplink.tls.ca_file` if the cloud's
+// certificate is not trusted. `wayside reload` retries at once. For a migrated topic, set `uplink.url` to the new
+// address and restart. For a wrong address, set `advertisedAddress` in the cloud, or select one of its
+// `advertisedListeners` with `uplink.listener_name`.
+
+// Health code uplink_paused (Uplink, info): The uplink or a route was paused.
+// Action: Run the command in the message.
+
+// Health code uplink_restricted (Uplink, info): `uplink.schedule` or `uplink.data_cap.monthly` holds messages back. A
+// warning if the cap holds back a backlog or a downlink. With a `priority: high` route, other routes and downlinks
+// stop at 95% of the cap.
+// Action: Raise the cap and run `wayside reload`, or wait for the reset day.
+
 // addConditions adds a problem for each distinct reason that keeps topics or downlinks from their
 // destination, and names the first topic that it affects.
 func (s *Status) addConditions(problems *edge.Problems) {
@@ -225,6 +287,9 @@ func (s *Status) waitsForDataCap() bool {
 	})
 }
 
+// Health code uplink_messages_lost (Losses, error): Messages were dropped before they reached the cloud, from a
+// backlog or as dead letters. A gap record reports them there.
+
 // addMissing adds the messages that left the backlog with a gap record.
 func (s *Status) addMissing(problems *edge.Problems) {
 	causes := ""
@@ -235,6 +300,11 @@ func (s *Status) addMissing(problems *edge.Problems) {
 	problems.AddLoss("uplink_messages_lost", edge.SeverityError, s.lost, "message",
 		"will never reach the cloud"+causes+"; the cloud topic wayside.gaps lists them")
 }
+
+// Health code uplink_no_deduplication (Uplink, warning): Deduplication seems to be off in the cloud, so messages can
+// arrive twice. Twice in a row, the cloud has forgotten a producer whose messages it had just confirmed.
+// Action: Run the command in the message. The warning ends when the cloud remembers a producer, on a busy topic within
+// five minutes. If deduplication is on, check that the cloud does not delete inactive topics.
 
 // addDeduplication adds a warning for each cloud namespace that does not deduplicate. The latest finding of any of its
 // topics decides, so that a topic which sends nothing more cannot keep the warning up.

@@ -29,12 +29,17 @@ var update = flag.Bool("update", false, "regenerate the references in docs")
 const repoRoot = "../.."
 
 func TestReferenceIsUpToDate(t *testing.T) {
+	const health, httpAPI = "docs/reference/health.md", "docs/reference/http-api.md"
+
+	described := readDescriptions(t)
 	for name, want := range map[string]string{
 		"configs/wayside.yaml":            config.DefaultFile(),
 		"configs/status-schema.json":      statusSchema(),
 		"docs/reference/configuration.md": configurationReference(),
 		"docs/reference/cli.md":           cliReference(),
 		"docs/reference/metrics.md":       metricsReference(),
+		health:                            withTables(t, health, described.healthTables()),
+		httpAPI:                           withTables(t, httpAPI, described.endpointTables()),
 	} {
 		path := filepath.Join(repoRoot, name)
 		if *update {

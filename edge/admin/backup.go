@@ -13,6 +13,9 @@ import (
 	"wayside/edge/admin/rest"
 )
 
+// Endpoint GET /backup (superuser): Only on the local socket. Streams the store's files as tar, for `wayside backup`.
+// The trailer `Wayside-Error` reports a failure, and `Wayside-Retry` that another attempt can succeed.
+
 // serveBackup streams the store's files until the client disconnects, a write to it blocks for
 // Options.RequestTimeout, or the server closes.
 func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {

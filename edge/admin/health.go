@@ -9,6 +9,8 @@ import (
 	"wayside/edge/admin/rest"
 )
 
+// Health code stopping (Broker, critical): The broker is shutting down.
+
 // health returns the current health report.
 func (s *Server) health() health.Report {
 	source := s.backend.Broker.Health
@@ -23,6 +25,8 @@ func (s *Server) health() health.Report {
 
 	return health.NewReport(problems)
 }
+
+// Endpoint POST /health/acknowledge (superuser): Clears past incidents and returns them.
 
 // healthRoutes registers the probes. /healthz is liveness and always answers 200, because a
 // restart fixes none of the problems. /readyz, and Pulsar's brokers/health and brokers/ready,

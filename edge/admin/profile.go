@@ -11,6 +11,8 @@ import (
 // ProfilePath is followed by "/cpu" or by the name of a profile of package runtime/pprof.
 const ProfilePath = "/admin/v2/wayside/profile"
 
+// Endpoint GET /profile/{name} (superuser): Returns a [profile](#profiles).
+
 // serveProfile writes a profile for "go tool pprof". The parameters are those of package net/http/pprof.
 func serveProfile(w http.ResponseWriter, r *http.Request) error {
 	switch name := r.PathValue("name"); {

@@ -10,6 +10,10 @@ import (
 	"wayside/edge/conn/tap"
 )
 
+// Endpoint GET /trace (superuser): Streams JSON lines for [`wayside
+// trace`](docs/operations/inspecting.md#trace-a-client).
+// Input: `client` (an address), `payload` (`true`); both optional.
+
 // serveTrace streams a trace until the client disconnects, a write to it blocks for
 // Options.RequestTimeout, the client is no longer a superuser, or the server closes.
 func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {

@@ -121,6 +121,10 @@ func (m *Missing) Start(env *Env) error {
 	return nil
 }
 
+// Health code component_missing (Broker, info): This [lean build](docs/guides/install.md#the-lean-build) keeps
+// subscriptions of Kafka groups or rules. They collect nothing new.
+// Action: Install the full build, or run the command in the message.
+
 // Problems implements Component.
 func (m *Missing) Problems(edge.Problems) (problems edge.Problems) {
 	if kept := m.Subscriptions.DescribeSuspended(m.broker, "install the full build", true); kept != "" {

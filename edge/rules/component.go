@@ -264,6 +264,24 @@ func (c *Component) Metrics() any {
 	return c.manager.Status()
 }
 
+// Health code rule_held (Clients and rules, warning): A [rule](docs/guides/rules.md) waits because a quota refuses its
+// results, or because `limits.memory` has no room for its state. Only `info` while a window rule waits until the clock
+// is set.
+// Action: Restore the consumer or the uplink of its target, or raise the limit.
+
+// Health code rule_failing (Clients and rules, warning): A rule cannot read its source or write its target, and
+// retries.
+// Action: Correct what the message names.
+
+// Health code rule_results_repeated (Incidents, info): After a restore, rules have continued with the backlog or the
+// open windows of the backup. The cloud may have received these results before.
+
+// Health code rule_input_lost (Losses, error): Messages were dropped from a topic before a rule had processed them.
+
+// Health code rule_rejected (Incidents, info): A rule could not evaluate messages and [copied them to its error
+// topic](docs/guides/rules.md#rejected-messages). If it keeps rejecting messages, even those of only one sensor, there
+// is a warning too: correct the sensor or the rule.
+
 // statusProblems returns the health problems of the rules.
 func statusProblems(all []api.Rule) (problems edge.Problems) {
 	var rejected, dropped, repeated int64

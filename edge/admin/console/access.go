@@ -33,6 +33,10 @@ type Access struct {
 	Consume   bool   `json:"consume"`   // the role may consume from the topic
 }
 
+// Endpoint GET /access (authenticated): Returns the client's role, and whether it may produce to and consume from the
+// topic.
+// Input: `topic` (optional).
+
 func (s *service) getAccess(r *http.Request) (any, error) {
 	role := rest.Role(r)
 	a := Access{Enabled: s.Broker.Options().Authorize, Role: role, Superuser: s.Broker.Authorizer().IsSuperuser(role)}

@@ -23,6 +23,11 @@ func (s *service) clientRoutes(rt *rest.Router) {
 	rt.Handle("POST "+clients.DisconnectPath, rest.Superuser, s.disconnectClient)
 }
 
+// Endpoint GET /clients (superuser): Returns `total` and a page of the
+// [clients](docs/operations/monitoring.md#clients) of all protocols, stuck consumers first and then by name.
+// `published` and `subscribed` divide a client's `topics`.
+// Input: `search`, `protocol`, `from`, `n` (50, at most 200).
+
 func (s *service) listClients(r *http.Request) (any, error) {
 	from, fromErr := boundedParam(r, "from", 0, math.MaxInt32)
 	n, nErr := boundedParam(r, "n", defaultClientPage, clients.MaxPage)
@@ -43,6 +48,11 @@ func (s *service) listClients(r *http.Request) (any, error) {
 	return s.opts.Registry.List(q), nil
 }
 
+// Endpoint GET /clients/refusals (superuser): Returns the recent
+// [refusals](docs/operations/troubleshooting.md#why-a-client-is-refused), the newest first, and the `total` since the
+// start.
+// Input: `search`, `n` (at most 200).
+
 func (s *service) listRefusals(r *http.Request) (any, error) {
 	n, err := boundedParam(r, "n", clients.MaxRefusals, clients.MaxRefusals)
 	if err != nil {
@@ -51,6 +61,10 @@ func (s *service) listRefusals(r *http.Request) (any, error) {
 
 	return s.opts.Registry.Refusals(r.URL.Query().Get("search"), n), nil
 }
+
+// Endpoint POST /clients/disconnect (superuser): Closes a client's connection and returns the client. 409 if there is
+// no such client.
+// Input: `{"id": "ID"}`.
 
 // disconnectClient answers 409 for an unknown ID, because the CLI takes 404 for a missing endpoint.
 func (s *service) disconnectClient(r *http.Request) (any, error) {

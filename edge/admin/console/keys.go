@@ -50,6 +50,9 @@ type KeyRow struct {
 	Silent          bool    `json:"silent"` // the key is expected and has stopped reporting
 }
 
+// Endpoint GET /wayside/keys (consume): Returns the last value, age and expected interval of each key, [silent
+// keys](docs/operations/monitoring.md#silent-sensors) first. `search` filters them, and `n` sets their number (100).
+
 func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)

@@ -33,6 +33,11 @@ func (p *publishRequest) properties() (list []*pulsarpb.KeyValue) {
 	return list
 }
 
+// Endpoint POST /wayside/messages (produce): Publishes one message and returns its `id` once it is durable. The
+// optional fields `qos` (0 to 2) and `retain` apply to MQTT subscribers. The message does not count as a report of an
+// [expected sensor](docs/operations/monitoring.md#silent-sensors).
+// Input: `{"payload": "text", "key": "..."}`.
+
 // publish stores a test message and returns its ID once it is durable. It does not count as a sensor's report.
 func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
 	var p publishRequest

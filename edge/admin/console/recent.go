@@ -89,6 +89,11 @@ func parseRecentQuery(r *http.Request) (recentQuery, error) {
 	return q, nil
 }
 
+// Endpoint GET /wayside/messages (consume): Returns the newest 20 messages, truncated, with payloads in base64 and any
+// `eventTime`. `n` sets their number, up to 100. `after=ID` returns only later ones. `mqtt=FILTER` returns only those
+// whose key matches, out of the newest 10,000 entries or 8 MiB. `whole` returns only the newest, with up to 256 KiB of
+// its payload.
+
 // recentMessages returns the newest messages that are visible to consumers, newest first.
 func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
 	q, err := parseRecentQuery(r)

@@ -196,6 +196,9 @@ type MemoryStatus struct {
 	EvictedProducerNames int64 `json:"evictedProducerNames"`
 }
 
+// Endpoint GET /status (superuser): Returns what `wayside status --json` prints: health, topics, disk, memory, MQTT,
+// Kafka, rules and uplink.
+
 func (s *service) status() Status {
 	stats := s.Broker.Stats()
 	status := Status{

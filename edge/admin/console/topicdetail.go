@@ -40,6 +40,9 @@ type SubscriptionRow struct {
 	StuckSeconds int64 `json:"stuckSeconds,omitempty"`
 }
 
+// Endpoint GET /wayside/summary (lookup): Returns the topic's row of the topic list, and up to 100 subscriptions with
+// their backlog in messages.
+
 func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)

@@ -76,6 +76,9 @@ const (
 	CloudFailing   CloudState = "failing"   // the cloud refuses the messages
 )
 
+// Endpoint GET /topics (authenticated): Returns 20 of the topics that the role may use, starting at offset `from`.
+// Input: `search`, `from`, `sort` (`in`, `out`, `backlog` or `stored`).
+
 func (s *service) topicPage(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	by := q.Get("sort")

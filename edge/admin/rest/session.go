@@ -27,6 +27,8 @@ func (rt *Router) HandleSessions() {
 	rt.register("DELETE "+SessionPath, Public, rt.signOut)
 }
 
+// Endpoint POST /session (authenticated): Starts a [session](#sessions) for the password or token in `Authorization`.
+
 func (rt *Router) signIn(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 	defer cancel()
@@ -50,6 +52,8 @@ func (rt *Router) signIn(w http.ResponseWriter, r *http.Request) {
 	rt.cfg.Logger.Info("signed in", "role", identity.Role, "from", r.RemoteAddr)
 	_ = writeResponse(w, map[string]string{"key": token[:half]}) // a string is always encodable
 }
+
+// Endpoint DELETE /session (public): Ends the request's session.
 
 func (rt *Router) signOut(w http.ResponseWriter, r *http.Request) {
 	if rt.cfg.Sessions != nil {

@@ -146,6 +146,11 @@ func (s *stuckCheck) describePause(c *Consumer) string {
 		Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic), c.PausedBy)
 }
 
+// Health code delivery_paused (Clients and rules, warning): A client has acknowledged nothing for 30 seconds, and a
+// limit holds back its next messages. For MQTT, that is the number of messages in flight. Otherwise it is a
+// [limit](docs/operations/sizing.md#limits-that-pause-delivery) other than `transaction` or `dispatch_rate`.
+// Action: Check that the named subscriber or consumer acknowledges every message.
+
 // Problems returns a warning while a limit pauses delivery to a consumer that has made no progress for StuckAfter.
 // It does not call the connections.
 func (r *Registry) Problems() (problems edge.Problems) {

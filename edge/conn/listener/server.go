@@ -262,6 +262,11 @@ func (s *Server) note(kind *atomic.Pointer[trouble], format string, args ...any)
 
 func (t *trouble) isWithin(d time.Duration) bool { return t != nil && time.Since(t.at) < d }
 
+// Health code connections_refused (Clients and rules, warning): A [connection
+// limit](docs/operations/sizing.md#connections) has just refused, closed or delayed connections, or a listener ran out
+// of file descriptors.
+// Action: Check the holder or host that the message names, or raise the limit.
+
 // Problems reports a connection limit that has applied within the last minute and is still more than 90%
 // used, and handshakes or accepts that have failed for lack of room within the last 15 seconds.
 func (s *Server) Problems() (problems edge.Problems) {

@@ -213,6 +213,12 @@ func (c *Component) Status() any {
 	return c.server.Status()
 }
 
+// Health code kafka_group_idle (Clients and rules, info): A [Kafka group](docs/guides/kafka.md#consumer-groups) has no
+// members and holds a backlog. A warning while a quota or the disk is full or nearly full. With the Kafka listener
+// off, groups keep their backlog but collect nothing new.
+// Action: Start its consumer, or delete the group. With the listener off, set `listen.kafka` or run `wayside
+// subscriptions delete`.
+
 func (c *Component) Problems(coreProblems edge.Problems) (problems edge.Problems) {
 	if c.server != nil {
 		return append(c.server.Problems(), statusProblems(new(c.server.Status()), coreProblems)...)
@@ -232,6 +238,13 @@ func (c *Component) Metrics() any {
 
 	return c.server.Status()
 }
+
+// Health code kafka_batches_dropped (Losses, warning): Record batches with `acks=0` were refused, and their Kafka
+// producer was not told.
+
+// Health code kafka_not_delivered (Losses, warning): Kafka consumers
+// [skipped](docs/guides/kafka.md#records-and-messages) chunked or encrypted messages, or a group lost its unread
+// records after `kafka.group_expiry`.
 
 // statusProblems returns the problems that st shows. A group without members is usual between
 // two runs of its consumer, so it is a warning only while others report a lack of space.

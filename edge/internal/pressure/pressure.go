@@ -114,6 +114,11 @@ func (r *refusalRecord) advise(p *edge.Problem) {
 
 const memoryRemedy = "close or delete some, or raise limits.memory"
 
+// Health code limit_reached (Broker, warning): Within the last minute, a limit on the number or size of objects
+// refused a client. The message names the limit.
+// Action: Delete objects that you no longer need, or raise that limit; see [fair
+// shares](docs/operations/sizing.md#fair-shares).
+
 // AddProblems adds the health problems memory_full and limit_reached.
 func (m *Monitor) AddProblems(problems *edge.Problems) {
 	m.addMemoryFull(problems)
@@ -129,6 +134,11 @@ const refusalWindow = time.Minute
 
 // stallAfter is how long a message may wait for a buffer before that degrades health.
 const stallAfter = 3 * time.Second
+
+// Health code memory_full (Broker, warning): `limits.memory` is used up, or within the last minute a client was
+// refused, closed or delayed for lack of it. The message names the largest holders.
+// Action: Close or fix the named clients, delete topics, or raise the limit; see
+// [sizing](docs/operations/sizing.md#memory).
 
 // addMemoryFull reports recent refusals as well as high usage, because usage can be low after a refusal: the
 // object may have been large, or the topic that was loaded for it may be unloaded again.

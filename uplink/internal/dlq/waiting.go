@@ -35,6 +35,11 @@ type tally struct {
 	waiting     int64
 }
 
+// Health code uplink_dead_letters (Uplink, error): [Dead letters](docs/guides/forwarding.md#dead-letters) of routes
+// are waiting. `wayside status acknowledge` does not clear this.
+// Action: Fix the cause that `wayside uplink dlq list` shows, and run `wayside uplink dlq retry --all`. Or give them
+// up with `wayside uplink dlq drop`.
+
 // AddProblem adds the condition that dead letters of routes wait to be retried or dropped. It may read from the store.
 func (q *Queue) AddProblem(ctx context.Context, problems *edge.Problems) {
 	if n := q.countWaiting(ctx); n > 0 {

@@ -162,6 +162,11 @@ func (in *Inbound) Certificate() *x509.Certificate {
 	return pair.Leaf
 }
 
+// Health code auth_credentials (Clients and rules, warning): The server certificate expires soon or lacks an address
+// that a local client has used within the last hour, a file with a private key, a signing key or passwords cannot be
+// loaded, or a line of the password file is skipped.
+// Action: Run `wayside init --renew`, replace the file, or fix the line.
+
 // Problems reports invalid files, JWKS fetch errors and a server certificate that is expired or not
 // yet valid.
 func (in *Inbound) Problems() (all edge.Problems) {

@@ -93,6 +93,10 @@ func (s *server) applyUsers(inbound *creds.Inbound, b *broker.Broker, all hooks)
 	}
 }
 
+// Health code auth_off (Clients and rules, warning): Other machines have full access to a listener without
+// authentication: `auth.enabled` is off, or the anonymous role is a superuser.
+// Action: Set up [authentication](docs/guides/access.md), or set `listen.trusted_network` if that is intended.
+
 // addAuthProblems adds the problems of the listeners' credentials, and of their absence.
 func (c *healthChecker) addAuthProblems(problems *edge.Problems) {
 	*problems = append(*problems, c.inbound.Problems()...)
@@ -117,6 +121,10 @@ func (s *server) startJWKSRefresh(k *creds.JWKSCache, store edge.KV) {
 	k.Load(store)
 	s.runUntilStop("JWKS refresh", func(ctx context.Context) { k.Run(ctx, store) })
 }
+
+// Health code uplink_credentials (Uplink, warning): The uplink's credentials expire soon or cannot be loaded, or the
+// cloud refuses a changed file.
+// Action: Replace the file.
 
 // problems reports credentials that cannot be loaded, are refused or expire soon.
 func (c *cloudCredentials) problems(st *uplink.Status) (problems edge.Problems) {

@@ -77,6 +77,11 @@ func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	}
 }
 
+// Health code disk_nearly_full (Storage, warning): The disk has less than 256 MiB of room for the store. Or the disk
+// or `storage.file_limit` will be full before `storage.quota`, and the backlog uses over 80% of that room. Or the disk
+// will be full first, and less than a tenth of it is free.
+// Action: Free disk space or raise the limit.
+
 // addShortage warns of a disk that is too small for a store whose files take used bytes, unless l has a problem with
 // the disk.
 func addShortage(l *edge.Problems, dir *host.DataDir, used int64) {
@@ -171,6 +176,11 @@ func (m *wearMeter) forecast(d *console.DataDirStatus, now wearSample, tbw int64
 
 	forecastWear(d, now.written-since.written, now.up-since.up, tbw)
 }
+
+// Health code flash_wear (Storage, warning): A new [storage device](docs/operations/sizing.md#sd-card-lifetime) would
+// wear out within a year, both at the average write rate since the start and at that of the last 15 minutes.
+// Action: Do as the message says: raise `storage.commit_delay`, let the named client send without waiting, or use a
+// larger card.
 
 // addProblems warns if the forecast in d and the recent write rates all give a new device less than a year.
 func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {

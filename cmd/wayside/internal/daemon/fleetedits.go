@@ -50,6 +50,19 @@ func (a *fleetAnswer) addTo(record *api.Record) {
 	}
 }
 
+// Health code fleet_edit_refused (Hub and fleet, warning): The gateway has refused the newest [edit of the fleet's
+// file](docs/operations/changing-settings.md#edits-over-the-link), and runs with the previous one. The message says
+// why.
+// Action: Send a corrected file with `wayside fleet apply`.
+
+// Health code fleet_edits_blocked (Hub and fleet, warning): The cloud refuses the topic in `uplink.config_from`, its
+// last message is not an edit, or the gateway cannot save an edit.
+// Action: Join again with a new file from `wayside fleet add`, send the file again, or free disk space.
+
+// Health code fleet_file_unusable (Hub and fleet, error): The received edit is damaged, or conflicts with the
+// gateway's own files. The gateway has started with the older drop-in `fleet.yaml`.
+// Action: See the log. Correct the conflict and reload, or send the file again.
+
 // problems returns the health problems of edits. It leaves the errors of a saved file to the log, because they can
 // quote a file that only a superuser may see.
 func (a *fleetAnswer) problems(edge.Problems) (problems edge.Problems) {

@@ -401,6 +401,19 @@ func (w *routeWatch) seenTopics() (topics []seenTopic) {
 	return topics
 }
 
+// Health code uplink_unrouted (Uplink, warning): No route has ever selected a message, although MQTT readings have
+// arrived for three minutes. The message names their busiest prefix. This needs an `mqtt` route without `priority:
+// high`. Readings that a rule reads or that `except` lists do not count.
+// Action: Correct the route's filter and reload. `wayside status acknowledge` ends this warning for good.
+
+// Health code uplink_unrouted (Uplink, warning): An edit has stopped forwarding: the topics of a changed or removed
+// route still receive messages, but no new route selects any of them. It is reported five minutes after the edit, or
+// after `uplink.status.every` if that is shorter, and survives a restart. An edit is not reported if it adds routes
+// and each of them selects messages. The input of a rule whose results are forwarded [is checked
+// too](docs/operations/changing-settings.md#selecting-other-messages).
+// Action: Correct the route or the rule and reload soon, because it catches up only on the [messages that are still
+// stored](docs/guides/forwarding.md#stored-messages). If the edit was intended, run `wayside status acknowledge`.
+
 // addProblem reports an edit that has stopped forwarding.
 func (w *routeWatch) addProblem(problems *edge.Problems) {
 	r := w.unrouted.Load()

@@ -172,6 +172,10 @@ func (n *nextStart) tryListener(spec config.ListenerSpec) error {
 	return l.Close()
 }
 
+// Health code config_invalid (Broker, warning): The next start cannot use the configuration file, a file that it
+// names, or a new listen address or data directory. The broker checks this every 10 seconds and at each reload.
+// Action: Fix the error that the log shows before the gateway restarts, and run `wayside reload`.
+
 // addProblems adds the recorded problems, except for the settings that already have a problem. It leaves
 // the errors to the log, because they can quote a file that only a superuser may see.
 func (n *nextStart) addProblems(problems *edge.Problems) {

@@ -255,6 +255,9 @@ func (rl *reloader) routes(staged *stagedChecker) []rest.Route {
 	}
 }
 
+// Endpoint GET /config (superuser): Returns the `source`, the path of the main `file` and the `yaml` of the
+// configuration in effect, with secrets masked.
+
 func (rl *reloader) showConfig(*http.Request) (any, error) {
 	var text strings.Builder
 	current := rl.current.Load()
@@ -273,6 +276,8 @@ func (rl *reloader) showConfig(*http.Request) (any, error) {
 // that of the broker's own file.
 const PreviewPath = console.ConfigPath + "/preview"
 
+// Endpoint GET /config/preview (superuser): Like `POST /config/preview`, but for the broker's own file.
+
 func (rl *reloader) previewFile(*http.Request) (any, error) {
 	var result api.ReloadResult
 	if info, err := os.Stat(rl.atStart.Input.File); err != nil || !info.Mode().IsRegular() {
@@ -286,6 +291,11 @@ func (rl *reloader) previewFile(*http.Request) (any, error) {
 
 	return result, invalidConfig(err)
 }
+
+// Endpoint POST /config/preview (superuser): Returns what `POST /uplink/reload` would return for that text and the
+// broker's drop-ins, and changes nothing. `dropIns`, a list of the same form, adds drop-ins or replaces those of the
+// same name. It opens no file that the request names. 422 if it is invalid.
+// Input: `{"file": "NAME", "yaml": "..."}`.
 
 // previewInput applies the broker's own drop-ins, environment and flags to the request, as a reload would. A drop-in
 // of the request replaces the broker's of the same name. It opens no file that the request names, so that a client

@@ -150,6 +150,11 @@ func (s *sensorSaver) routes() []rest.Route {
 	}
 }
 
+// Endpoint POST /sensors/forget (superuser): Forgets an [expected
+// sensor](docs/operations/monitoring.md#silent-sensors). An MQTT topic in `key` needs no `topic`. 404 if there is no
+// such sensor.
+// Input: `{"topic": "TOPIC", "key": "NAME"}`.
+
 // forgetSensor serves console.ForgetSensorPath.
 func (s *sensorSaver) forgetSensor(r *http.Request) (any, error) {
 	var sensor console.Sensor
@@ -175,6 +180,15 @@ func (s *sensorSaver) forgetSensor(r *http.Request) (any, error) {
 
 	return map[string]int{"forgotten": 1}, err
 }
+
+// Health code sensors_silent (Clients and rules, warning): An [expected
+// sensor](docs/operations/monitoring.md#silent-sensors) has had no message for three intervals, or nothing has matched
+// an entry of `expect`.
+// Action: Check the sensor and its network. Forget a retired one with `wayside topics forget`.
+
+// Health code sensors_unwatched (Clients and rules, warning): `expect` matches more names than [can be
+// watched](docs/operations/monitoring.md#the-list-of-sensors).
+// Action: Narrow its entries, and reload.
 
 // addSensorProblems reports silence, and expected names that are not watched.
 func (c *healthChecker) addSensorProblems(problems *edge.Problems) {

@@ -37,6 +37,9 @@ func (s *server) listenSocket(dir *host.DataDir) net.Listener {
 	return socket
 }
 
+// Endpoint GET /local-login (superuser): Only on the local socket. Returns a Pulsar `url`, and a `token` that opens
+// connections for a minute.
+
 // localLogin returns the address and the token with which a client of the socket can use the Pulsar protocol.
 func (nw network) localLogin(r *http.Request) (any, error) {
 	if !rest.IsLocal(r) {

@@ -68,6 +68,10 @@ func (s *server) newStagedChecker(rl *reloader, nw network) *stagedChecker {
 	}
 }
 
+// Endpoint GET /config/staged/{name} (superuser): For `wayside config apply`: checks the file `.staged` in the drop-in
+// directory as the drop-in `name`, with the files and addresses that it names, and tests a changed connection to the
+// cloud and new cloud topics. Returns the `refusals` and the `warnings`. 422 if it is invalid.
+
 // check runs the checks of a reload and of the next start, with the broker's own flags, environment and
 // permissions. Unlike previewInput, it opens the files and addresses that the configuration names. The request cannot
 // choose them, because they come from the staged file.

@@ -240,6 +240,11 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	return addOrphanedRoute(new(edge.Problems), r).Message
 }
 
+// Health code uplink_route_removed (Uplink, warning): A removed or narrowed route still has a backlog. It collects
+// nothing new.
+// Action: Restore the route; a `from` route may have a new `to`. Send the backlog of an `mqtt` route to another target
+// with `wayside uplink routes move`. Or discard it with `wayside uplink routes delete`.
+
 func addOrphanedRoute(problems *edge.Problems, r api.OrphanedRoute) *edge.Problem {
 	state := "is no longer configured and holds"
 	where := ""

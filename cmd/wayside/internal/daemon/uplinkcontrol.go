@@ -107,6 +107,8 @@ func withConflicts(value any, err error) (any, error) {
 	return value, err
 }
 
+// Endpoint GET /uplink/routes (superuser): Lists the routes with their backlogs, and the data cap.
+
 func (c controlService) listRoutes(r *http.Request) (any, error) {
 	if c.uplink == nil {
 		if orphaned := c.cursors.Orphaned(r.Context()); len(orphaned) > 0 {
@@ -126,17 +128,31 @@ func (c controlService) listRoutes(r *http.Request) (any, error) {
 	})
 }
 
+// Endpoint GET /uplink/routes/orphaned (superuser): Counts the backlog that `/uplink/routes/delete` would discard.
+// Input: `route`.
+
 func (c controlService) showOrphanedRoute(r *http.Request) (any, error) {
 	return withConflicts(c.cursors.Count(r.Context(), r.URL.Query().Get("route")))
 }
+
+// Endpoint GET /uplink/unrouted (superuser): Returns the first 100 `topics` that no route forwards, and the number
+// `omitted`.
 
 func (c controlService) listUnrouted(*http.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.Unrouted(maxUplinkTopics), nil })
 }
 
+// Endpoint POST /uplink/routes/delete (superuser): Discards the backlog that a removed or narrowed route has left,
+// also while the uplink is off.
+// Input: `{"route": "NAME"}`.
+
 func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any, error) {
 	return withConflicts(c.cursors.Delete(ctx, req.Route))
 }
+
+// Endpoint POST /uplink/routes/move (superuser): Sends the backlog that an `mqtt` route has left to the cloud topic of
+// the route `to`.
+// Input: `{"route": "NAME", "to": "NAME"}`.
 
 func (c controlService) moveRoute(_ context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
@@ -149,17 +165,32 @@ func (c controlService) moveRoute(_ context.Context, req *api.Request) (any, err
 	})
 }
 
+// Endpoint POST /uplink/pause (superuser): Pauses a route, or all routes without `route`.
+// Input: `{"route": "NAME"}`.
+
 func (c controlService) pause(ctx context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Pause(ctx, req.Route) })
 }
+
+// Endpoint POST /uplink/resume (superuser): Resumes a route, or all routes.
+// Input: `{"route": "NAME"}`.
 
 func (c controlService) resume(ctx context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Resume(ctx, req.Route) })
 }
 
+// Endpoint POST /uplink/retry (superuser): Ends the backoff of a route, or of all routes and downlinks. 409 if a
+// pause, the data cap, the schedule or a wrong clock prevents it.
+// Input: `{"route": "NAME"}`.
+
 func (c controlService) retry(_ context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.RetryNow(req.Route) })
 }
+
+// Endpoint POST /uplink/flush (superuser): Ends the [linger time](docs/guides/metered-links.md#linger) of the messages
+// that are stored now, on a route or on all routes. It also sends the pending gap records of all routes. It does not
+// wait for the cloud.
+// Input: `{"route": "NAME"}`.
 
 func (c controlService) flush(_ context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
@@ -167,6 +198,10 @@ func (c controlService) flush(_ context.Context, req *api.Request) (any, error) 
 		return nil, u.Flush(req.Route)
 	})
 }
+
+// Endpoint POST /uplink/rate (superuser): Limits all routes together, in bytes per second, until the next reload. 0
+// removes the limit.
+// Input: `{"rate": 65536}`.
 
 func (c controlService) setRate(_ context.Context, req *api.Request) (any, error) {
 	if req.Rate == nil {
@@ -183,6 +218,11 @@ func (c controlService) setRate(_ context.Context, req *api.Request) (any, error
 		return nil, nil
 	})
 }
+
+// Endpoint POST /uplink/reload (superuser): Reloads the configuration, as SIGHUP does. Returns its `changes` and their
+// `effects` on stored state, and the settings `waiting` for a restart with their `restartChanges` and
+// `restartEffects`. `unrouted` names the active topics that have lost their route, and `warnings` any ignored `.yml`
+// files. 422 if it is invalid.
 
 // reload passes the request to the goroutine that owns the configuration and also handles SIGHUP.
 // An invalid configuration is answered with 422 and one line for each problem.
@@ -215,6 +255,8 @@ func requestReload(
 	return outcome.result, outcome.err
 }
 
+// Endpoint POST /uplink/trust-clock (superuser): Declares the wall clock correct, as `wayside clock trust` does.
+
 func (c controlService) trustClock(context.Context, *api.Request) (any, error) {
 	if report := c.broker.Clock().Trust(); !report.Trusted {
 		return nil, conflict(report.Reason)
@@ -232,6 +274,10 @@ func (c controlService) withDeadLetters(fn func(*uplink.DeadLetterQueue) (any, e
 
 	return c.withUplink(func(*uplink.Uplink) (any, error) { return fn(queue) })
 }
+
+// Endpoint GET /uplink/dlq (superuser): Lists dead letters. To continue, pass the response's `nextTopic` as `at` and
+// `next` as `from`.
+// Input: `n` (required, at most 1000), `topic`, `reason`, `at`, `from`.
 
 func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 	params := r.URL.Query()
@@ -251,12 +297,19 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return queue.List(r.Context(), q) })
 }
 
+// Endpoint GET /uplink/dlq/show (superuser): Returns one dead letter with its properties and the start of its payload.
+// Input: `id`, `topic`.
+
 func (c controlService) showDeadLetter(r *http.Request) (any, error) {
 	params := r.URL.Query()
 	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) {
 		return queue.Get(r.Context(), params.Get("topic"), params.Get("id"))
 	})
 }
+
+// Endpoint POST /uplink/dlq/retry (superuser): Resends exactly one dead letter. If that fails, the response is 200
+// with a `reason`.
+// Input: `{"ids": ["12:0"], "topic": "..."}`.
 
 // retryDeadLetter answers 200 with a reason if the cloud or this broker rejects the message.
 func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (any, error) {
@@ -288,6 +341,9 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 		}
 	})
 }
+
+// Endpoint POST /uplink/dlq/drop (superuser): Deletes up to 1000 dead letters.
+// Input: `{"ids": ["12:0"], "topic": "..."}`.
 
 func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (any, error) {
 	if u := c.uplink; u != nil { // It waits for a retry that is in progress.

@@ -42,6 +42,8 @@ func (c *Component) routes() []rest.Route {
 	}
 }
 
+// Endpoint POST /hub/resume (superuser): Opens a restored hub to other machines, as `wayside fleet resume` does.
+
 func (c *Component) resume(*http.Request) (any, error) {
 	if c.env == nil {
 		return nil, errNoHub
@@ -49,6 +51,9 @@ func (c *Component) resume(*http.Request) (any, error) {
 
 	return nil, c.closure.resume(c.env)
 }
+
+// Endpoint GET /hub/access (superuser): Returns the `holders` of access to a hub, and `closed` while it is closed
+// after a restore. 409 if the broker is not a hub.
 
 func (c *Component) listAccess(*http.Request) (any, error) {
 	if c.env == nil {

@@ -75,6 +75,11 @@ func (cl *closure) resume(env *component.Env) error {
 	return nil
 }
 
+// Health code hub_closed (Hub and fleet, error): A hub was restored, and refuses other machines. The gateways keep
+// their readings.
+// Action: Repeat later revocations and changes of users, and [run `wayside fleet
+// resume`](docs/operations/backup-and-recovery.md#restore-a-hub).
+
 func (cl *closure) addProblem(problems *edge.Problems) {
 	if restore := cl.restore.Load(); restore != nil {
 		problems.Add("hub_closed", edge.SeverityError, "the hub was %s, and refuses other machines", restore).

@@ -79,6 +79,10 @@ func (c *Component) Metrics() any {
 	return m
 }
 
+// Health code hub_gateway_refused (Incidents, warning): A hub has refused what [a gateway's token may not
+// do](SECURITY.md#a-stolen-cloud-token). The gateway has a wrong `edge.id`, `key_prefix` or token, or its token is
+// stolen. The message names the last refusal, and the log has the others.
+
 func (c *Component) Problems(edge.Problems) (problems edge.Problems) {
 	c.closure.addProblem(&problems)
 

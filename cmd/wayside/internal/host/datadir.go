@@ -271,6 +271,14 @@ func (d *DataDir) Warnings() []string {
 	return list
 }
 
+// Health code data_dir_misplaced (Storage, warning): The data directory was moved or deleted, or its volume is not
+// mounted.
+// Action: Put it back. If the volume is not mounted, first let the backlog drain or move the store onto the volume:
+// mounting it hides the current store.
+
+// Health code data_dir_risk (Storage, info): The data directory is in RAM, belongs to another user, or is a copy.
+// Action: See the message.
+
 // Problems returns the health problems of the directory. A placement that may be intended does
 // not degrade health.
 func (d *DataDir) Problems() (problems edge.Problems) {

@@ -148,6 +148,10 @@ func (w *gatewayWatch) route() rest.Route {
 	return rest.Route{Pattern: "GET " + gatewaysPath, Permission: rest.Superuser, Handler: w.list}
 }
 
+// Endpoint GET /hub/gateways (superuser): Only on a hub. Returns `total` and 50 of its
+// [gateways](docs/operations/monitoring.md#gateways), each as in `wayside fleet --json`.
+// Input: `search` (part of a name or a state), `from`.
+
 func (w *gatewayWatch) list(r *http.Request) (any, error) {
 	params := r.URL.Query()
 	from, err := strconv.Atoi(params.Get("from"))

@@ -130,6 +130,11 @@ func (m *lagMonitor) loaders() []Loader {
 	return nil
 }
 
+// Health code hub_loader_lagging (Hub and fleet, warning): On a hub, a reading has waited for five minutes for a
+// subscription. A loader that finished with `--once` is exempt, and so are the first five minutes of its next run.
+// Action: Start the loader or its database, or [delete the
+// subscription](docs/guides/hub.md#delete-an-abandoned-subscription).
+
 // addProblems warns of each lagging loader. loadsItself reports that hub.database is set.
 func (m *lagMonitor) addProblems(problems *edge.Problems, loadsItself bool) {
 	for _, l := range m.loaders() {

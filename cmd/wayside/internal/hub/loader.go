@@ -221,6 +221,12 @@ func (l *ownLoader) status() *Database {
 	return &status
 }
 
+// Health code hub_readings_unreadable (Losses, error): A hub's loader could not decode entries or gap records. The log
+// names them.
+
+// Health code hub_payloads_unparsed (Incidents, info): Payloads that begin like a JSON object or array could not be
+// repaired, so only the column `payload` has them.
+
 func (l *ownLoader) addProblems(problems *edge.Problems) {
 	l.mu.Lock()
 	status := l.current
@@ -242,6 +248,10 @@ const (
 	invalidAuthorization = "28000"
 	invalidCatalogName   = "3D000"
 )
+
+// Health code hub_database_failing (Hub and fleet, warning): A hub cannot write to
+// [`hub.database`](docs/guides/hub.md#store-every-reading-in-postgresql), and retries. The readings wait on the hub.
+// Action: Start the database, or run the command in the message.
 
 // addFailure reports why the loader waits, with the command that solves it if there is one.
 func addFailure(problems *edge.Problems, err error) {

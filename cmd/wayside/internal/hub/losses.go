@@ -287,6 +287,12 @@ func (lt *lossTracker) save(ctx context.Context) error {
 	return nil
 }
 
+// Health code hub_readings_deleted (Incidents, info): A hub has deleted readings while no loader had a subscription. A
+// [gap record](docs/guides/hub.md#find-out-what-is-missing) reports them.
+
+// Health code hub_restored (Incidents, info): A hub was restored, and can lack readings that arrived after the backup.
+// A gap record reports that span.
+
 // addProblems reports the losses as information. A hub that serves only MQTT programs deletes all its readings in the
 // end, and a restore need not have lost any.
 func (lt *lossTracker) addProblems(problems *edge.Problems) {

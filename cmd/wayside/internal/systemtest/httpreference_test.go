@@ -11,7 +11,7 @@ import (
 // endpointRow matches the start of a row in the table of Wayside's endpoints: the method, the path and any permission.
 var endpointRow = regexp.MustCompile("(?m)^\\| `([A-Z]+) (/[^`]*)`(?: \\(`([a-z-]+)`\\))? \\|")
 
-// The daemon and its components declare their endpoints without a description, so the table is not generated.
+// The table is generated from comments. Only a running broker shows whether they name its routes and permissions.
 func TestHTTPReferenceHasWaysidesEndpointsWithTheirPermissions(t *testing.T) {
 	t.Parallel()
 	const prefix = "/admin/v2/wayside"
