@@ -53,7 +53,7 @@ type outbox struct {
 	stored    int64          // the last sequence in Topic when the worker started
 	open      batch
 	producer  *producer // nil until the first publish
-	urgent    bool      // the next publish has the results of an input that has woken the rule
+	urgent    bool      // the next publish is edge.Message.Urgent
 	overQuota *string   // the key of the latest entry that has added to a full backlog, or nil
 }
 

@@ -24,7 +24,7 @@ const (
 	maxName = 256
 )
 
-// rule is a validated engine.Rule. Except for overQuota and activity, it is immutable once it is current.
+// rule is a validated engine.Rule. Except for overQuota and the urgencies, it is immutable once it is current.
 type rule struct {
 	engine.Rule
 	id          string // names its subscriptions: the name that it had first; see assignIDs
@@ -36,7 +36,8 @@ type rule struct {
 	skipped map[string]edge.Position
 	// overQuota is the key of each stream's latest output that has added to a full backlog, or nil.
 	overQuota [numStreams]atomic.Pointer[string]
-	activity  activity
+
+	inputUrgency, resultUrgency *urgency
 }
 
 // Validate checks the expressions, names and topics of rules, and that no output can return to the
@@ -77,6 +78,9 @@ func fieldError(field string, err error) *engine.Error {
 func parse(spec engine.Rule) (r *rule, err error) {
 	spec.Errors = cmp.Or(spec.Errors, DefaultErrors)
 	r = &rule{Rule: spec, mqttSources: parseSources(&spec)}
+	r.inputUrgency = newUrgency(inputPause)
+	r.resultUrgency = newUrgency(resultPause)
+
 	if len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n") {
 		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes",
 			maxName))

@@ -9,15 +9,36 @@ import (
 )
 
 func TestOnlyInputAfterAnIdleSecondWakesARule(t *testing.T) {
-	var a activity
+	u := newUrgency(inputPause)
 	now := start
 	for i, c := range []struct {
 		after time.Duration
 		want  bool
 	}{{0, true}, {600 * time.Millisecond, false}, {600 * time.Millisecond, false}, {time.Second, true}, {0, false}} {
 		now = now.Add(c.after)
-		if got := a.noteInput(now); got != c.want {
+		if got := u.note(now); got != c.want {
 			t.Errorf("input %d: got %v, want %v", i, got, c.want)
+		}
+	}
+}
+
+func TestSteadyMessagesAreSeldomUrgent(t *testing.T) {
+	for every, want := range map[time.Duration]int{
+		100 * time.Millisecond: 0,
+		500 * time.Millisecond: 360,
+		2 * time.Second:        360,
+		time.Minute:            60,
+	} {
+		u := newUrgency(resultPause)
+		got := 0
+		for at := time.Duration(0); at < 2*time.Hour; at += every {
+			if u.note(start.Add(at)) && at >= time.Hour {
+				got++
+			}
+		}
+
+		if got < want-1 || got > want { // the limiter rounds
+			t.Errorf("every %v: %d urgent messages in the second hour, want %d", every, got, want)
 		}
 	}
 }
@@ -47,22 +68,24 @@ func TestOnlyARuleThatMayControlEquipmentIsWoken(t *testing.T) {
 	}
 }
 
-func TestOnlyTheResultOfAWakingInputIsUrgent(t *testing.T) {
+func TestResultAfterAPauseIsUrgentHoweverBusyTheInputIs(t *testing.T) {
 	t.Parallel()
-	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", ToMQTT: "lamp"})
+	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", ToMQTT: "lamp", Where: "value > 0"})
+	u := h.m.current.Load().all[0].resultUrgency
 
 	var got []int64
-	for i, wakes := range []bool{false, true, false} {
-		if wakes {
-			h.m.Wakes(h.name("in"), "")
-		}
+	for i, lastResult := range []time.Time{{}, time.Now().Add(time.Hour), {}} { // the second never follows a pause
+		u.mu.Lock()
+		u.last = lastResult
+		u.mu.Unlock()
 
+		h.publish("in", "0")
 		h.publish("in", "1")
 		h.expect("out", slices.Repeat([]string{"1"}, i+1)...)
 		got = append(got, h.store.urgent.Load())
 	}
 
-	if want := []int64{0, 1, 1}; !slices.Equal(got, want) {
-		t.Errorf("got %v urgent appends after each input, want %v", got, want)
+	if want := []int64{1, 1, 2}; !slices.Equal(got, want) {
+		t.Errorf("got %v urgent appends after each result, want %v", got, want)
 	}
 }

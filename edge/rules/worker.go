@@ -290,6 +290,9 @@ func (w *worker) step(timerDue bool) error {
 		return err
 	}
 
+	out := &w.sink.Outboxes[results]
+	out.urgent = out.size() > 0 && w.rule.noteResults()
+
 	if w.engine.Replaying() && w.caughtUp() {
 		if err := w.sink.skipReplay("the input was dropped"); err != nil {
 			return err
@@ -305,7 +308,7 @@ func (w *worker) step(timerDue bool) error {
 	}
 
 	w.sink.publish()
-	w.sink.Outboxes[results].urgent = false
+	out.urgent = false
 	w.noteOverQuota()
 	if w.sink.isCheckpointDue() || (w.sink.since.processed && w.blocksProducers()) {
 		return w.sink.checkpoint()
@@ -457,10 +460,6 @@ func (w *worker) process(in *input) {
 			return
 		}
 		defer end()
-	}
-
-	if w.rule.activity.woken.CompareAndSwap(true, false) {
-		w.sink.Outboxes[results].urgent = true
 	}
 
 	w.sink.process(in)
