@@ -8,7 +8,13 @@ import (
 	"slices"
 	"strconv"
 	"unicode/utf8"
+
+	"github.com/tidwall/gjson"
+	"github.com/tidwall/pretty"
 )
+
+// maxDepth limits the nesting of JSON, as in encoding/json.
+const maxDepth = 10_000
 
 // Content is the meaning of a payload. At most one of JSON and Text is set, and neither for an empty or binary payload.
 type Content struct {
@@ -71,10 +77,13 @@ func isNumber(text []byte) bool {
 	return err == nil
 }
 
+// compact is json.Compact, several times as fast.
 func compact(text []byte) (value []byte, ok bool) {
-	var b bytes.Buffer
-	err := json.Compact(&b, text)
-	return b.Bytes(), err == nil
+	if IsDeeperThan(text, maxDepth) || !gjson.ValidBytes(text) {
+		return nil, false
+	}
+
+	return pretty.Ugly(text), true
 }
 
 // replaceNonFinite returns a copy of text with null in place of each NaN or infinity that is outside a string.

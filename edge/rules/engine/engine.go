@@ -182,6 +182,7 @@ func (e *Engine) apply(m Message, sink Sink) error {
 
 	s := e.scope
 	s.Message = m
+	s.reads = p.reads
 	defer s.reset()
 
 	if p.where != nil {

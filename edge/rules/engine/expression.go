@@ -40,9 +40,10 @@ var variables = types.Map{
 type expression struct {
 	field     string // its configuration key
 	code      *vm.Program
-	variables []string // those that it names
-	temporary int      // strings or lists that it may build
-	passNil   bool     // a function returns nil for a nil argument, instead of failing
+	variables []string    // those that it names
+	paths     memberPaths // its uses of value
+	temporary int         // strings or lists that it may build
+	passNil   bool        // a function returns nil for a nil argument, instead of failing
 	// boundUses counts the uses of value that can give the start or the end of a window: all but value.OTHER_NAME.
 	boundUses int
 }
@@ -54,7 +55,7 @@ func (x *expression) readsClock() bool {
 
 // compileExpression compiles source. If its type is known, it must be one of want, unless want is empty.
 func compileExpression(field, source string, want []reflect.Kind, passNil bool) (*expression, error) {
-	x := &expression{field: field, passNil: passNil}
+	x := &expression{field: field, passNil: passNil, paths: memberPaths{}}
 	err := x.compile(source, want)
 	if err == nil {
 		return x, nil
@@ -103,6 +104,8 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 	if err != nil {
 		return err
 	}
+
+	ast.Walk(&tree.Node, x.paths)
 
 	s := sandbox{expression: x}
 	ast.Walk(&tree.Node, &s)
@@ -275,6 +278,7 @@ func load(args []any) (value any, err error) {
 // it, so a payload is parsed at most once, and only if needed.
 type scope struct {
 	Message
+	reads   members // the part of value that the expressions can read
 	env     map[string]any
 	vm      vm.VM
 	loadErr error // why a variable could not be computed
@@ -304,7 +308,7 @@ func (s *scope) variable(name string) (any, error) {
 
 	switch name {
 	case "value":
-		return decodeJSON(s.Payload)
+		return decodeJSON(s.Payload, s.reads)
 	case "text":
 		return string(s.Payload), nil
 	case "key":

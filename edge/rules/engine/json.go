@@ -11,11 +11,14 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"wayside/edge/reading"
 )
 
 const (
 	maxDepth        = 64 // limits the nesting of lists and objects in a payload, and thus the stack
 	maxExactInteger = 1 << 53
+	jsonSpace       = " \t\r\n"
 )
 
 var (
@@ -28,45 +31,26 @@ var (
 // serial number, or one beyond its range. Expressions can copy it but not compute with it.
 type hugeNumber struct{ literal string }
 
-// decodeJSON returns nil, a bool, float64, hugeNumber, string, []any or map[string]any.
-func decodeJSON(payload []byte) (any, error) {
+// decodeJSON returns nil, a bool, float64, hugeNumber, string, []any or map[string]any. It checks the whole payload,
+// but may omit what is not in needed.
+func decodeJSON(payload []byte, needed members) (any, error) {
 	if !utf8.Valid(payload) { // encoding/json would replace the invalid bytes
 		return nil, errNotJSON
 	}
 
-	if isTooDeep(payload) {
+	if reading.IsDeeperThan(payload, maxDepth) {
 		return nil, errTooDeep
 	}
 
+	payload = needed.prune(payload)
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber()
 	var value any
-	if decoder.Decode(&value) != nil || len(bytes.TrimLeft(payload[decoder.InputOffset():], " \t\r\n")) > 0 {
+	if decoder.Decode(&value) != nil || len(bytes.TrimLeft(payload[decoder.InputOffset():], jsonSpace)) > 0 {
 		return nil, errNotJSON
 	}
 
 	return convertNumbers(value), nil
-}
-
-func isTooDeep(payload []byte) bool {
-	depth := 0
-	inString := false
-	for i := 0; i < len(payload) && depth <= maxDepth; i++ {
-		switch c := payload[i]; {
-		case c == '"':
-			inString = !inString
-		case inString:
-			if c == '\\' {
-				i++
-			}
-		case c == '[' || c == '{':
-			depth++
-		case c == ']' || c == '}':
-			depth--
-		}
-	}
-
-	return depth > maxDepth
 }
 
 // convertNumbers replaces each json.Number in value.

@@ -89,6 +89,7 @@ type Program struct {
 	fieldNames []string      // the keys of Window.Of, sorted
 	fields     []*expression // has the order of fieldNames
 	temporary  int           // most strings or lists that one of the expressions builds
+	reads      members       // the part of a payload that the expressions can read
 }
 
 // Compile checks and compiles r. The caller must not change r's Deadband or Window afterward. The
@@ -136,7 +137,28 @@ func Compile(r Rule) (*Program, error) {
 		return nil, first
 	}
 
+	p.collectReads()
+
 	return p, nil
+}
+
+// collectReads sets p.reads. The select of a window reads its statistics, not a payload.
+func (p *Program) collectReads() {
+	onPayload := append([]*expression{p.where, p.key, p.deadband, p.time}, p.fields...)
+	if p.rule.Window == nil {
+		onPayload = append(onPayload, p.output)
+	}
+
+	p.reads = members{}
+	for _, x := range onPayload {
+		if x == nil {
+			continue
+		}
+
+		for _, path := range x.paths {
+			p.reads = p.reads.with(path)
+		}
+	}
 }
 
 // checkSettings checks everything but the content of expressions.
