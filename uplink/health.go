@@ -22,8 +22,15 @@ type incidents struct {
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
 	expected, other := u.link.Repeats()
-	sum.repeated = other + u.copiers.repeated.Total()
+	sameID, otherID := u.copiers.repeated.ByID()
+	sum.repeated = other + otherID
 	sum.expectedRepeats = expected
+	if u.followsRestore {
+		sum.expectedRepeats += sameID
+	} else {
+		sum.repeated += sameID
+	}
+
 	sum.nameConflicts = u.single.nameConflicts.Load()
 	for _, c := range u.totals {
 		total := c.Load()

@@ -12,10 +12,13 @@ type Repeats struct {
 	mu      sync.Mutex
 	byQueue map[edge.TopicName]int64
 	total   int64
+	sameID  int64
 }
 
 // Add counts n messages, and reports whether they are the first of their queue.
-func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) {
+func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) { return r.add(queue, n, false) }
+
+func (r *Repeats) add(queue edge.TopicName, n int64, keepsID bool) (first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -25,6 +28,9 @@ func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) {
 
 	r.byQueue[queue] += n
 	r.total += n
+	if keepsID {
+		r.sameID += n
+	}
 
 	return r.byQueue[queue] == n
 }
@@ -39,8 +45,25 @@ func (r *Repeats) Of(queue edge.TopicName) int64 {
 
 // Total returns the number of messages for all queues.
 func (r *Repeats) Total() int64 {
+	sameID, other := r.ByID()
+	return sameID + other
+}
+
+// ByID divides Total into the messages that have the ID which the original gives them, and the others.
+func (r *Repeats) ByID() (sameID, other int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	return r.total
+	return r.sameID, r.total - r.sameID
+}
+
+// countRepeat counts n copies of messages from before a restore or a repair.
+func (w *writer) countRepeat(n int64, keepsID bool) {
+	if isFirst := w.Repeated.add(w.Plan.Queue(w.prio), n, keepsID); isFirst && !keepsID {
+		w.logger().Warn("an mqtt route has queued messages from before a restore or a repair; " +
+			"the cloud may have them already, with another ID")
+	} else if isFirst {
+		w.logger().Info("an mqtt route has queued messages from before a restore; " +
+			"the cloud may have them already, with the same ID")
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/sender"
@@ -164,7 +165,12 @@ const originProperty = "wayside"
 // run. The run separates the messages that got the same index, in copies of the store or after a lost tail.
 func (s *source) originID(m *message) string {
 	lineage := edge.Lineage(s.topic().IncarnationID())
-	return lineage + "." + strconv.FormatUint(m.entry.Meta.Run, 36) + ":" + strconv.FormatUint(m.index(), 10)
+	run := m.entry.Meta.Run
+	if s.Topic.IsRouteQueue() {
+		run = copier.RunOfID(&m.entry.Meta)
+	}
+
+	return lineage + "." + strconv.FormatUint(run, 36) + ":" + strconv.FormatUint(m.index(), 10)
 }
 
 // origin returns how the times of m depend on the gateway's clock, and its event time before the correction.
