@@ -22,8 +22,7 @@ type reader struct {
 	ClientID  string `json:"client,omitempty"` // set only if the ACL depends on it
 	Anyone    bool   `json:"anyone,omitempty"` // it stands for the readers that memory has no room for
 
-	// Filter is set in an awaited reader if other subscribers have the command already. Only a subscription to that
-	// filter then gets it.
+	// Filter is set in an awaited reader. In a stored one, "" stands for any filter.
 	Filter string `json:"filter,omitempty"`
 }
 
@@ -31,6 +30,7 @@ type reader struct {
 type receivers struct {
 	readers map[string]map[reader]bool // by filter; a shared subscription counts as anyone
 	clients []uint32                   // see clientKey
+	direct  []*subscription            // those that have taken it without a queue
 }
 
 // receiversLocked returns the receivers of a command that has just been routed to the connected subscriptions.
@@ -52,6 +52,9 @@ func (s *Server) receiversLocked(m *message.Message, connected []*subscription) 
 
 	for _, sub := range connected {
 		add(sub)
+		if sub.group == nil && sub.isDirect(m) {
+			r.direct = append(r.direct, sub)
+		}
 	}
 
 	if m.QoS > 0 {
@@ -61,6 +64,11 @@ func (s *Server) receiversLocked(m *message.Message, connected []*subscription) 
 	}
 
 	return r
+}
+
+// isDirect reports whether only the present connection can deliver m for the subscription.
+func (sub *subscription) isDirect(m *message.Message) bool {
+	return sub.session.conn != nil && (!sub.session.persistent || sub.For(m).QoS == 0)
 }
 
 // clientKey stands for the session's client ID, which can be long or secret.
@@ -78,13 +86,18 @@ func (r receivers) satisfy(in interest) bool {
 		return r.exist()
 	}
 
+	return r.haveNarrower(in.Filter) || r.readers[in.Filter][in.Reader] || r.readers[in.Filter][reader{Anyone: true}]
+}
+
+// haveNarrower reports whether a receiver has a filter that matches only a part of the topics of f.
+func (r receivers) haveNarrower(f string) bool {
 	for other := range r.readers {
-		if other != in.Filter && filter.Covers(in.Filter, other) {
+		if other != f && filter.Covers(f, other) {
 			return true
 		}
 	}
 
-	return r.readers[in.Filter][in.Reader] || r.readers[in.Filter][reader{Anyone: true}]
+	return false
 }
 
 func (sess *session) readerLocked() reader {
@@ -106,6 +119,9 @@ func (s *Server) mayReadLocked(r reader, name string) bool {
 type interest struct {
 	Filter string `json:"filter"`
 	Reader reader `json:"reader"`
+	// Client is a session.clientKey, or 0 for any client of the reader. A subscription has an interest of each kind:
+	// a client ID distinguishes the clients that share a user, but a sensor need not keep it.
+	Client uint32 `json:"clientKey,omitempty"`
 }
 
 func (in interest) bytes() int64 {
@@ -124,7 +140,8 @@ type expectation struct {
 }
 
 // expectedFilters remembers the recent subscriptions for which no queue keeps commands. A record is written when a
-// filter first appears, and deleted commandWait after its last use, so a sensor that reconnects writes nothing.
+// filter or its client ID first appears, and deleted commandWait after its last use, so a sensor that reconnects with
+// the same ID writes nothing.
 type expectedFilters struct {
 	srv        *Server
 	byInterest map[interest]*expectation
@@ -133,7 +150,7 @@ type expectedFilters struct {
 	memory     memory.Charge
 }
 
-// noteLocked records that a subscription exists at this moment. It reports whether that has added a record.
+// noteLocked records that a subscription exists at this moment. It reports whether its filter is new for its reader.
 func (ef *expectedFilters) noteLocked(sub *subscription, now time.Duration) (added bool) {
 	s := ef.srv
 	hasQueue := sub.session.persistent && sub.QoS > 0 && sub.session.expiry >= commandWait
@@ -141,7 +158,23 @@ func (ef *expectedFilters) noteLocked(sub *subscription, now time.Duration) (add
 		return false
 	}
 
-	e := ef.findOrAddLocked(interest{Filter: sub.filter, Reader: sub.session.readerLocked()})
+	in := interest{Filter: sub.filter, Reader: sub.session.readerLocked()}
+	added = ef.renewLocked(in, now)
+	if sub.group == nil { // any member takes the commands of a group
+		in.Client = sub.session.clientKey()
+		ef.renewLocked(in, now)
+	}
+
+	return added
+}
+
+// renewLocked records that an interest exists at this moment. It reports whether that has added a record.
+func (ef *expectedFilters) renewLocked(in interest, now time.Duration) (added bool) {
+	e := ef.findOrAddLocked(in)
+	if e == nil {
+		return false
+	}
+
 	e.seenAt = now
 	e.fromLastRun = false
 	if e.recordID != 0 {
@@ -149,16 +182,20 @@ func (ef *expectedFilters) noteLocked(sub *subscription, now time.Duration) (add
 	}
 
 	e.recordID = newID()
-	s.putState(expectedPrefix+formatID(e.recordID), e.interest)
+	ef.srv.putState(expectedPrefix+formatID(e.recordID), e.interest)
 
 	return true
 }
 
 // findOrAddLocked returns the expectation for an interest. If memory has no room for it, the result is one that makes
-// all commands wait.
+// all commands wait. For the interest of one client it is nil instead, as soon as half of that memory is in use.
 func (ef *expectedFilters) findOrAddLocked(in interest) *expectation {
 	limit := ef.srv.broker.Memory().Budget().MQTTExpectedFilters
-	if ef.byInterest[in] == nil && ef.memory.Bytes()+in.bytes() > limit {
+	switch needed := ef.memory.Bytes() + in.bytes(); {
+	case ef.byInterest[in] != nil:
+	case in.Client != 0 && needed > limit/2:
+		return nil
+	case needed > limit:
 		in = interest{Filter: "#", Reader: reader{Anyone: true}}
 	}
 
@@ -176,7 +213,7 @@ func (ef *expectedFilters) findOrAddLocked(in interest) *expectation {
 // restoreLocked adds the expectation of a record. It returns false if the record is not needed.
 func (ef *expectedFilters) restoreLocked(id uint64, in interest, now time.Duration) bool {
 	e := ef.findOrAddLocked(in)
-	if e.recordID != 0 {
+	if e == nil || e.recordID != 0 {
 		return false
 	}
 
@@ -187,12 +224,15 @@ func (ef *expectedFilters) restoreLocked(id uint64, in interest, now time.Durati
 	return true
 }
 
-// awaitLocked returns the readers for which a command with a topic name has to wait, each once.
-func (ef *expectedFilters) awaitLocked(name string, got receivers, now time.Duration) []reader {
-	found := map[reader]bool{}
+// awaitLocked returns the readers and the keys of the clients for which a command with a topic name has to wait, each
+// once.
+func (ef *expectedFilters) awaitLocked(name string, got receivers, now time.Duration) ([]reader, []uint32) {
+	readers := map[reader]bool{}
+	clients := map[uint32]bool{}
 	for _, e := range ef.trie.AppendMatches(nil, name) {
 		isRecent := e.fromLastRun || now-e.seenAt < commandWait
-		if !isRecent || got.satisfy(e.interest) || !ef.srv.mayReadLocked(e.Reader, name) {
+		isSatisfied := e.Client == 0 && got.satisfy(e.interest)
+		if !isRecent || isSatisfied || !ef.srv.mayReadLocked(e.Reader, name) {
 			continue
 		}
 
@@ -201,15 +241,21 @@ func (ef *expectedFilters) awaitLocked(name string, got receivers, now time.Dura
 			e.seenAt = now
 		}
 
-		awaited := e.Reader
-		if got.exist() {
-			awaited.Filter = e.Filter
+		if e.Client != 0 {
+			clients[e.Client] = true
+			continue
 		}
 
-		found[awaited] = true
+		awaited := e.Reader
+		awaited.Filter = e.Filter
+		readers[awaited] = true
 	}
 
-	return slices.Collect(maps.Keys(found))
+	for _, key := range got.clients {
+		delete(clients, key)
+	}
+
+	return slices.Collect(maps.Keys(readers)), slices.Collect(maps.Keys(clients))
 }
 
 // forgetOldLocked removes what has not been noted for commandWait.

@@ -19,8 +19,11 @@ import (
 //     record before the router acknowledges its entry. Until then, a replay finds it.
 //  3. A command at or before the saved progressRecord.Routed has a record if it still waits. A replay therefore makes
 //     only later ones wait, and does not repeat a command that a sensor has received before the crash.
-//  4. It goes once to each reader that it has waited for. If it had no receivers, it also goes to the first subscriber
-//     that may read it. No client ID gets it twice.
+//  4. It goes once to each filter of a reader and to each client ID that it has waited for. If it had no receivers, it
+//     also goes to the first subscriber that may read it. No client ID that has confirmed it gets it twice.
+//  5. Only the wait for a reader is reported. A client ID that stays away may be the former one of a receiver.
+//
+// The store also keeps a command until its receivers have acknowledged it; see unconfirmed.go. That needs no record.
 
 const (
 	// commandWait is the uptime for which a command waits, and for which a sensor is expected after it has left.
@@ -38,6 +41,8 @@ const (
 	waitingCommandBytes = 250
 	awaitedReaderBytes  = 100
 	clientKeyBytes      = 12 // in a record
+
+	unconfirmedDeliveryBytes = 300
 )
 
 // commandRecord is the stored state of a waiting command. Its ID rises in the order of arrival.
@@ -47,6 +52,7 @@ type commandRecord struct {
 	Index    uint64      `json:"index"`    // see source.replayID
 	Deadline int64       `json:"deadline"` // milliseconds on commandStore.now
 	Awaited  []reader    `json:"awaited"`
+	Absent   []uint32    `json:"absent,omitempty"`  // the session.clientKey of the awaited clients
 	Served   bool        `json:"served,omitempty"`  // a subscriber other than a logger has been given it
 	Clients  []uint32    `json:"clients,omitempty"` // the session.clientKey of those that have been given it
 }
@@ -64,7 +70,14 @@ type waitingCommand struct {
 	bytes   int64
 	place   *list.Element // in commandStore.order
 	unsaved bool
+
+	hasRecord   bool
+	unconfirmed map[*connWriter]*unconfirmedDelivery
+	isRepeated  bool // a connection has ended without acknowledging it
 }
+
+// isAwaited reports whether the command still has to be delivered to a subscriber.
+func (w *waitingCommand) isAwaited() bool { return len(w.Awaited)+len(w.Absent) > 0 }
 
 // precedes reports whether the command was routed before the message from src.
 func (w *waitingCommand) precedes(src source) bool {
@@ -133,7 +146,7 @@ func (cs *commandStore) restore() error {
 	err = loadRecords(cs.srv, commandPrefix, func(id uint64, _ string, r *commandRecord) bool {
 		m, err := message.Decode(r.Message)
 		if err == nil {
-			restored = append(restored, &waitingCommand{commandRecord: *r, id: id, msg: m})
+			restored = append(restored, &waitingCommand{commandRecord: *r, id: id, msg: m, hasRecord: true})
 		}
 
 		return err == nil
@@ -182,67 +195,111 @@ func (cs *commandStore) routeLocked(m *message.Message, src source, connected []
 		}
 
 		cs.removeLocked(earlier)
-		cs.srv.countReplacedLocked(earlier.msg)
+		if len(earlier.Awaited) > 0 {
+			cs.srv.countReplacedLocked(earlier.msg)
+		}
 	}
 
-	if !m.IsCommand() {
+	if !m.IsCommand() || isForwarded(m) {
 		return
 	}
 
 	wasHandled := src.isReplay() && cs.routed.covers(src.router.log, src.position)
-	waits := !wasHandled && !isForwarded(m) && cs.waitLocked(m, src, cs.srv.receiversLocked(m, connected), earlier)
+	waits := !wasHandled && cs.waitLocked(m, src, cs.srv.receiversLocked(m, connected), earlier)
 	if !waits && !queued && len(connected) == 0 {
 		cs.srv.countUnmatchedLocked(m, src)
 	}
 }
 
-// waitLocked lets a command wait, or counts it if there is no room. It returns false if no sensor is
+// waitLocked lets a command wait, or counts it if there is no room. It returns false if no reader is
 // expected. earlier is the command that m has replaced, or nil.
 func (cs *commandStore) waitLocked(m *message.Message, src source, got receivers, earlier *waitingCommand) bool {
 	now := cs.now()
-	w := &waitingCommand{id: cs.lastID + 1, msg: m, unsaved: true}
+	w := &waitingCommand{id: cs.lastID + 1, msg: m}
 	w.Source = logPosition{src.router.log.key, src.position}
 	w.Index = src.replayID
 	w.Deadline = (now + commandWait).Milliseconds()
-	w.Awaited = cs.expected.awaitLocked(m.Topic, got, now)
+	w.Awaited, w.Absent = cs.expected.awaitLocked(m.Topic, got, now)
 	w.Served = got.exist() && !got.areLoggers()
 	w.Clients = got.clients
 
 	// The successor ends the wait of its predecessor. Frequent commands would otherwise hide that their sensor is gone.
-	if len(w.Awaited) == 0 && !w.Served && earlier != nil && !earlier.Served {
+	followsMissed := earlier != nil && len(earlier.Awaited) > 0 && !earlier.Served
+	if len(w.Awaited) == 0 && !w.Served && followsMissed {
 		w.Awaited = earlier.Awaited
 		w.Deadline = earlier.Deadline
 	}
 
-	if len(w.Awaited) == 0 {
-		return false
-	}
-
 	// If the absent readers take every message too, nothing shows that the receivers are only loggers.
-	w.Served = w.Served || !slices.ContainsFunc(w.Awaited, func(r reader) bool { return r.Filter != "#" })
-	if cs.memory.Bytes()+w.size() > cs.srv.broker.Memory().Budget().MQTTWaitingCommands {
-		cs.countMissedLocked(w, "the waiting commands have no room for it")
-		return true
+	hasReaders := len(w.Awaited) > 0
+	w.Served = w.Served || (got.exist() && !slices.ContainsFunc(w.Awaited, hasNarrowFilter))
+	w.unsaved = w.isAwaited()
+	w.noteReceivers(got)
+
+	// The commands that wait for a reader keep half of the room for themselves.
+	room := cs.srv.broker.Memory().Budget().MQTTWaitingCommands
+	if !hasReaders {
+		room /= 2
 	}
 
-	w.Message = m.Encode() // this also frees the entry that held the payload
-	cs.addLocked(w)
+	switch {
+	case cs.memory.Bytes()+w.size() > room:
+		cs.countMissedLocked(w, "the waiting commands have no room for it")
+		w.abandonDeliveries()
+	case w.isAwaited() || len(w.unconfirmed) > 0:
+		w.Message = m.Encode() // this also frees the entry that held the payload
+		cs.addLocked(w)
+	}
 
-	return true
+	return hasReaders
 }
 
 func (w *waitingCommand) size() int64 {
-	lists := awaitedReaderBytes*len(w.Awaited) + clientKeyBytes*len(w.Clients)
+	lists := awaitedReaderBytes*len(w.Awaited) + unconfirmedDeliveryBytes*len(w.unconfirmed) +
+		clientKeyBytes*(len(w.Clients)+len(w.Absent))
 	return waitingCommandBytes + w.msg.Size() + int64(len(w.msg.Topic)+lists)
 }
 
 func (cs *commandStore) addLocked(w *waitingCommand) {
-	w.bytes = w.size()
 	w.place = cs.order.PushBack(w)
 	cs.byTopic[w.msg.Topic] = w
 	cs.lastID = w.id
-	cs.memory.Set(cs.memory.Bytes() + w.bytes)
+	cs.settleLocked(w)
+}
+
+// settleLocked must be called after a change of a command. It removes the command if nothing needs it any longer.
+func (cs *commandStore) settleLocked(w *waitingCommand) {
+	if !w.isAwaited() && len(w.unconfirmed) == 0 {
+		cs.removeLocked(w)
+		return
+	}
+
+	size := w.size()
+	cs.memory.Set(cs.memory.Bytes() + size - w.bytes)
+	w.bytes = size
 	cs.unsaved = cs.unsaved || w.unsaved
+	if !w.isAwaited() {
+		cs.deleteRecordLocked(w)
+	}
+}
+
+func (cs *commandStore) deleteRecordLocked(w *waitingCommand) {
+	w.unsaved = false
+	if w.hasRecord {
+		w.hasRecord = false
+		cs.srv.state.Delete(commandPrefix + formatID(w.id))
+	}
+}
+
+// waitingLocked returns the number of commands that wait for a reader.
+func (cs *commandStore) waitingLocked() (n int) {
+	for w := range cs.all {
+		if len(w.Awaited) > 0 {
+			n++
+		}
+	}
+
+	return n
 }
 
 func (cs *commandStore) removeLocked(w *waitingCommand) {
@@ -250,7 +307,11 @@ func (cs *commandStore) removeLocked(w *waitingCommand) {
 	delete(cs.byTopic, w.msg.Topic)
 	cs.byTopic = memory.ShrinkMap(cs.byTopic, &cs.peak)
 	cs.memory.Set(cs.memory.Bytes() - w.bytes)
-	cs.srv.state.Delete(commandPrefix + formatID(w.id))
+	cs.deleteRecordLocked(w)
+
+	for out := range w.unconfirmed {
+		w.release(out)
+	}
 }
 
 // all yields the waiting commands, oldest first. The caller may remove the one that it has been given.
@@ -272,34 +333,15 @@ func (cs *commandStore) deliverLocked(sub *subscription) {
 		return
 	}
 
-	self := sess.readerLocked()
-	selfByFilter := self
-	selfByFilter.Filter = sub.filter
-	isSelf := func(r reader) bool { return r == self || r.Anyone || r == selfByFilter }
 	now := cs.now()
 	changed := false
 
 	for w := range cs.all {
-		if !filter.Match(sub.filter, w.msg.Topic) || !sess.mayReadLocked(w.msg.Topic) {
-			continue
-		}
-
-		hasBeenReceived := w.Served || w.Awaited[0].Filter != ""
-		if cs.endIfDueLocked(w, now) || (hasBeenReceived && !slices.ContainsFunc(w.Awaited, isSelf)) {
-			continue
-		}
-
-		if key := sess.clientKey(); !slices.Contains(w.Clients, key) { // its filters may overlap
-			sess.deliverOwnLocked(sub.deliveryOf(w.msg))
-			w.Clients = append(w.Clients, key)
-		}
-
-		changed = true
-		w.Served = true
-		w.unsaved = true
-		w.Awaited = slices.DeleteFunc(w.Awaited, isSelf)
-		if len(w.Awaited) == 0 {
-			cs.removeLocked(w)
+		mayGet := w.isAwaited() && filter.Match(sub.filter, w.msg.Topic) && sess.mayReadLocked(w.msg.Topic)
+		if mayGet && !cs.endIfDueLocked(w, now) && w.offerLocked(sub) {
+			changed = true
+			w.unsaved = true
+			cs.settleLocked(w)
 		}
 	}
 
@@ -308,6 +350,43 @@ func (cs *commandStore) deliverLocked(sub *subscription) {
 		cs.saveEarlyLocked()
 	}
 }
+
+// offerLocked delivers the command if it waits for a subscription that matches it, and reports whether it does.
+func (w *waitingCommand) offerLocked(sub *subscription) bool {
+	sess := sub.session
+	key := sess.clientKey()
+	self := sess.readerLocked()
+	isOfUser := func(r reader) bool {
+		r.Filter = ""
+		return r == self
+	}
+	isSelf := func(r reader) bool { return r.Anyone || (isOfUser(r) && (r.Filter == sub.filter || r.Filter == "")) }
+
+	hasBeenReceived := w.Served || len(w.Clients) > 0
+	if hasBeenReceived && !slices.ContainsFunc(w.Awaited, isSelf) && !slices.Contains(w.Absent, key) {
+		return false
+	}
+
+	// A subscriber with a wider filter is probably a logger, so it does not end the wait for a narrower one.
+	w.Absent = slices.DeleteFunc(w.Absent, func(other uint32) bool { return other == key })
+	w.Awaited = slices.DeleteFunc(w.Awaited, func(r reader) bool {
+		return isSelf(r) || (isOfUser(r) && filter.Covers(r.Filter, sub.filter))
+	})
+	isLogger := sub.filter == "#" && slices.ContainsFunc(w.Awaited, hasNarrowFilter)
+	w.Served = w.Served || !isLogger
+
+	if !slices.Contains(w.Clients, key) { // its filters may overlap
+		sess.deliverOwnLocked(sub.deliveryOf(w.msg))
+		w.Clients = append(w.Clients, key)
+		if !isLogger && sub.isDirect(w.msg) && sub.For(w.msg).QoS > 0 {
+			w.awaitAcknowledgement(sub)
+		}
+	}
+
+	return true
+}
+
+func hasNarrowFilter(r reader) bool { return r.Filter != "#" }
 
 // noteSubscriberLocked must be called when a client has made a subscription, or has resumed a session that has it.
 func (cs *commandStore) noteSubscriberLocked(sub *subscription) {
@@ -328,6 +407,7 @@ func (cs *commandStore) endIfDueLocked(w *waitingCommand, now time.Duration) boo
 		return false
 	}
 
+	w.abandonDeliveries()
 	cs.removeLocked(w)
 
 	return true
@@ -337,6 +417,10 @@ func (cs *commandStore) endIfDueLocked(w *waitingCommand, now time.Duration) boo
 func (cs *commandStore) countMissedLocked(w *waitingCommand, cause string) {
 	const text = "command from the cloud has reached only some of the users that had subscribed to it"
 	s := cs.srv
+	if len(w.Awaited) == 0 {
+		return
+	}
+
 	if !w.Served {
 		s.countLostLocked(w.msg, cause)
 		return
@@ -375,7 +459,7 @@ func (cs *commandStore) maintainLocked() {
 }
 
 // noteTimeLocked makes the next checkpoint save how long the commands have waited.
-func (cs *commandStore) noteTimeLocked() { cs.unsaved = cs.unsaved || len(cs.byTopic) > 0 }
+func (cs *commandStore) noteTimeLocked() { cs.unsaved = cs.unsaved || cs.waitingLocked() > 0 }
 
 // noteRoutedLocked must be called when a router has passed the entry of a downlink.
 func (cs *commandStore) noteRoutedLocked() {
@@ -396,6 +480,7 @@ func (cs *commandStore) putChangesLocked() {
 		if w.unsaved {
 			s.putState(commandPrefix+formatID(w.id), w.commandRecord)
 			w.unsaved = false
+			w.hasRecord = true
 		}
 	}
 
@@ -438,8 +523,11 @@ func (cs *commandStore) saveEarlyLocked() {
 // discardLocked drops all waiting commands, and returns their number. That becomes durable with the next flush.
 func (cs *commandStore) discardLocked() (n int64) {
 	for w := range cs.all {
+		if len(w.Awaited) > 0 {
+			n++
+		}
+
 		cs.removeLocked(w)
-		n++
 	}
 
 	return n

@@ -55,6 +55,11 @@ func (s *commandSite) off(name string) Packet { return s.message(name, "OFF", 1)
 
 // commandAt stores messages as a downlink does, and waits until they are routed.
 func (s *commandSite) commandAt(published time.Time, properties map[string]string, messages ...Packet) {
+	s.storeCommands(published, properties, messages...)
+	s.awaitRouting()
+}
+
+func (s *commandSite) storeCommands(published time.Time, properties map[string]string, messages ...Packet) {
 	b := s.b
 	log, err := b.broker.Open(s.Context(), b.settings.mqtt.Topic, true)
 	b.check(err)
@@ -81,8 +86,6 @@ func (s *commandSite) commandAt(published time.Time, properties map[string]strin
 		_, err = producer.Publish(s.Context(), entry)
 		b.check(err)
 	}
-
-	s.awaitRouting()
 }
 
 // awaitRouting waits until all stored messages are routed.
@@ -99,6 +102,12 @@ func (s *commandSite) visit(connect Packet, name string, qos byte) {
 	c := s.connect(connect)
 	c.Subscribe(s.topic(name), qos)
 	c.Disconnect()
+	s.b.eventually("the disconnection", func() bool { return s.b.server.Stats().Connections == 0 })
+}
+
+// drop closes the only connection without a DISCONNECT.
+func (s *commandSite) drop(c *Client) {
+	c.Close()
 	s.b.eventually("the disconnection", func() bool { return s.b.server.Stats().Connections == 0 })
 }
 
@@ -360,8 +369,85 @@ func TestCommandWithoutARecentSubscriberIsANotice(t *testing.T) {
 	s.pass(11 * time.Minute)
 	s.command(s.off("power"))
 
-	s.want(0, api.Drops{NoSubscriber: 3})
+	s.want(0, api.Drops{NoSubscriber: 2})
 	s.wantLost(0)
+}
+
+func TestForwardedReadingIsNotAnUndeliveredCommand(t *testing.T) {
+	s := startCommandSite(t)
+	forwarded := map[string]string{"wayside": "the ID of a reading"}
+	s.commandAt(s.now(), forwarded, s.off("unread"))
+
+	app := s.subscriber("unconfirmed", 1)
+	s.commandAt(s.now(), forwarded, s.off("unconfirmed"))
+	app.Expect(PUBLISH)
+	s.drop(app)
+
+	s.want(0, api.Drops{})
+	s.b.wantUnconfirmedCommands(0)
+}
+
+func TestClientWithTheSameUserDoesNotTakeACommandFromItsSensor(t *testing.T) {
+	t.Parallel()
+
+	for name, c := range map[string]struct{ otherFilter, returningID string }{
+		"a logger":                         {"#", "plug"},
+		"a logger, and a sensor's new ID":  {"#", "new"},
+		"a second sensor":                  {"plug/+", "plug"},
+		"a client with a narrower filter":  {"plug/power", "plug"},
+		"an overlapping filter and new ID": {"+/power", "new"},
+	} {
+		for _, isEarly := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, "/before the command=", isEarly), func(t *testing.T) {
+				s := startCommandSite(t)
+				s.visit(s.clean("plug"), "plug/+", 1)
+				other := s.client()
+				if isEarly {
+					other.Subscribe(s.topic(c.otherFilter), 1)
+				}
+
+				s.pass(time.Minute)
+				s.storeCommands(s.now(), nil, s.off("plug/power"))
+				if !isEarly {
+					s.awaitRouting()
+					other.Subscribe(s.topic(c.otherFilter), 1)
+				}
+
+				s.receiveOnly(other, s.off("plug/power"))
+				s.restart()
+
+				plug := s.connect(s.clean(c.returningID))
+				plug.Subscribe(s.topic("plug/+"), 1)
+				s.receiveOnly(plug, s.off("plug/power"))
+				s.receiveOnly(s.subscriber("plug/+", 1))
+				s.want(0, api.Drops{})
+			})
+		}
+	}
+}
+
+func TestCommandThatALoggerHasTakenLaterIsLost(t *testing.T) {
+	s := startCommandSite(t)
+	s.visit(s.clean("plug"), "power", 1)
+	s.command(s.off("power"))
+	s.client().Subscribe("#", 0)
+	s.pass(11 * time.Minute)
+	s.want(0, api.Drops{CommandLost: 1})
+}
+
+func TestFormerClientIDOfASensorIsNotReported(t *testing.T) {
+	s := startCommandSite(t)
+	s.visit(s.clean("former"), "power", 1)
+	plug := s.subscriber("power", 1)
+	s.command(s.message("power", "ON", 1), s.off("power"))
+	s.receiveOnly(plug, s.message("power", "ON", 1), s.off("power"))
+
+	s.pass(11 * time.Minute)
+	late := s.connect(s.clean("former"))
+	late.Subscribe(s.topic("power"), 1)
+	s.receiveOnly(late)
+	s.want(0, api.Drops{})
+	s.b.wantUnconfirmedCommands(0)
 }
 
 func TestWaitingCommandIsLostAfterTenMinutesOfUptime(t *testing.T) {
@@ -494,7 +580,7 @@ func TestWaitingCommandReachesEachUserThatMayReadIt(t *testing.T) {
 	s.command(s.off("all/valve"))
 	s.want(0, api.Drops{NoSubscriber: 1})
 
-	s.visit(as("app", s.clean("app")), "all/#", 1)
+	s.visit(as("app", s.clean("app")), "#", 1)
 	s.visit(as("device", s.clean("device")), "#", 1)
 	s.command(s.off("all/valve"))
 	subscribe("other").Ping()
