@@ -121,8 +121,8 @@ func CheckName(kind, name string) error {
 	return nil
 }
 
-// maxGatewayName is the limit of edge.id.
-const maxGatewayName = 128
+// MaxGatewayName is the limit of edge.id.
+const MaxGatewayName = 128
 
 // reservedName also matches the names whose Subscription a hub keeps for itself.
 var reservedName = regexp.MustCompile(`^(all|ops|mqtt|dlq|(copy|rule|uplink)\..*)$`)
@@ -133,8 +133,8 @@ func CheckGateway(name string) error {
 		return errors.New("the name " + name + " is reserved; choose another edge.id")
 	}
 
-	if len(name) > maxGatewayName {
-		return fmt.Errorf("the name of a gateway may have at most %d characters", maxGatewayName)
+	if len(name) > MaxGatewayName {
+		return fmt.Errorf("the name of a gateway may have at most %d characters", MaxGatewayName)
 	}
 
 	return CheckName("gateway", name)

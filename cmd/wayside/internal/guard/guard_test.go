@@ -181,14 +181,18 @@ func TestMessageKeysNameNoOtherGateway(t *testing.T) {
 		"site/eu/south/pump-7/x":    nobody,
 		"site/gw-pump-7/x":          nobody,
 		"site/pump-7.south/x":       nobody,
+		"site/gw-pump-7/pump-8/x":   nobody,
+		"site/pump-88/pump-7/x":     nobody,
 
-		"site/plant-a/boiler":          onlyJoined,
-		"site/pump-77/boiler":          onlyJoined,
-		"site/ops/boiler":              onlyJoined,
-		"site/":                        onlyJoined,
-		"site/north/pump-7/boiler":     onlyJoined,
-		"site/south/pump-8/x/pump-7/x": onlyJoined,
-		"site/gw-pump-7-b/x":           onlyJoined,
+		"site/plant-a/boiler":           onlyJoined,
+		"site/pump-77/boiler":           onlyJoined,
+		"site/ops/boiler":               onlyJoined,
+		"site/":                         onlyJoined,
+		"site/north/pump-7/boiler":      onlyJoined,
+		"site/south/pump-8/x/pump-7/x":  onlyJoined,
+		"site/gw-pump-7-b/x":            onlyJoined,
+		"site/gw-pump-8/pump-7/x":       onlyJoined,
+		"site/eu/pump-8.south/pump-7/x": onlyJoined,
 
 		"site/pump-8":             everybody,
 		"site/pump-8/boiler":      everybody,
@@ -209,7 +213,7 @@ func TestKeyPrefixIsJudgedBeforeItsUse(t *testing.T) {
 		"site/south/{edge}/": true, "site/gw-{edge}/": true, "site/{edge}-": true,
 
 		"site/station7/": false, "site/pump-7/": false, "site/gw{edge}/": false, "site/{edge}": false,
-		"site/north/{edge}/": false,
+		"site/north/{edge}/": false, "site/north-east/{edge}/": false,
 	} {
 		if got := AllowsKeyPrefix(prefix, []string{"pump-7", "north"}); got != want {
 			t.Errorf("%q is allowed: %t", prefix, got)

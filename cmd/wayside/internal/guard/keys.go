@@ -40,6 +40,26 @@ func (k *keyChecker) allows(g *gateway, l listing, key []byte) bool {
 			return !slices.ContainsFunc(k.longerNames(g, l), func(name string) bool {
 				return hasWord(string(level), name)
 			})
+		case g.mentionsOther(l, string(level)):
+			return false
+		}
+	}
+
+	return false
+}
+
+// mentionsOther reports whether level has the name of another gateway without a letter or digit next to it.
+func (g *gateway) mentionsOther(l listing, level string) bool {
+	for start := range len(level) {
+		if start > 0 && isAlphanumeric(level[start-1]) {
+			continue
+		}
+
+		for end := start + 1; end <= min(len(level), start+fleet.MaxGatewayName); end++ {
+			endsWord := end == len(level) || !isAlphanumeric(level[end])
+			if endsWord && g.isOther(l, level[start:end]) {
+				return true
+			}
 		}
 	}
 
