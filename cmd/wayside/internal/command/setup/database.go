@@ -49,14 +49,13 @@ func (o *options) databaseSection() string {
 }
 
 func printDatabaseSteps(w io.Writer, o *options) {
-	switch o.database {
-	case "":
+	if o.database == "" {
 		fmt.Fprintf(w, "The hub keeps readings for up to 7 days. To store them in PostgreSQL, set hub.database in %s.\n",
 			o.path(configFile))
-	case localDatabase:
-		fmt.Fprint(w, "\nInstall PostgreSQL, and create the database unless it exists:\n"+
-			"  sudo -u postgres createuser wayside\n  sudo -u postgres createdb -O wayside wayside\n")
-	default:
-		fmt.Fprintf(w, "The hub stores every reading in %s. wayside status shows whether it can connect.\n", o.database)
+
+		return
 	}
+
+	fmt.Fprintf(w, "The hub stores every reading in %s.\n"+
+		"wayside status shows whether it can connect, and how to create a missing role or database.\n", o.database)
 }
