@@ -220,6 +220,10 @@ func (f *conflictFinder) locate(p setting.Problem) FieldError {
 	located := f.loaded.Locate(p)
 	leftOut := map[string]bool{}
 
+	// Several entries can have the same message. The index of an entry changes without other files, but not its place.
+	isOfEntry := strings.Contains(p.Path, "[")
+	isSame := func(e FieldError) bool { return e.message == p.Message && (!isOfEntry || e.pos == located.pos) }
+
 	// leaveOut leaves out those of files that the problem does not need, and returns the others.
 	var leaveOut func(files []string) (needed []string)
 	leaveOut = func(files []string) []string {
@@ -229,7 +233,7 @@ func (f *conflictFinder) locate(p setting.Problem) FieldError {
 		}
 
 		errs := f.validateWithout(without)
-		if i := slices.IndexFunc(errs, func(e FieldError) bool { return e.message == p.Message }); i >= 0 {
+		if i := slices.IndexFunc(errs, isSame); i >= 0 {
 			leftOut = without
 			located = errs[i]
 

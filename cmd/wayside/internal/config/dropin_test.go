@@ -140,6 +140,23 @@ func TestConflictOfTwoSettingsNamesBothFiles(t *testing.T) {
 	}
 }
 
+func TestEqualErrorsOfSeveralEntriesKeepTheirPlaces(t *testing.T) {
+	_, err := loadFiles(t, "uplink: {url: 'pulsar://cloud', routes: [{mqtt: a, to: a}]}", "fleet.yaml",
+		"uplink:\n  routes: [{mqtt: b, to: b}]\n  downlinks: [{from: c, mqtt: c}]")
+
+	var got []string
+	for _, line := range exit.Lines(err) {
+		place, _, _ := strings.Cut(line, ": requires an MQTT listener")
+		got = append(got, place)
+	}
+
+	want := "f.yaml:1:49: uplink.routes[0].mqtt; f.d/fleet.yaml:2:19: uplink.routes[0].mqtt; " +
+		"f.d/fleet.yaml:3:31: uplink.downlinks[0].mqtt"
+	if strings.Join(got, "; ") != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestUnreadableDropInsAreErrors(t *testing.T) {
 	for name, c := range map[string]struct {
 		create func() error
