@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 	"time"
 
@@ -34,7 +33,7 @@ type EditReceiver struct {
 // NewEditReceiver returns a receiver for the cloud topic from, which may contain {edge}.
 //
 // answer gets the newest of the edits that have arrived together. It can get an edit again, and an older one after a
-// newer one. The edit is acknowledged if it returns nil, and otherwise delivered again later.
+// newer one. The edit is acknowledged if it returns nil, and otherwise passed again later.
 func (u *Uplink) NewEditReceiver(from string, answer func(context.Context, api.Edit) error) (*EditReceiver, error) {
 	topic, err := (&RecordOptions{To: from}).Topic(u.opts.EdgeID)
 	if err != nil {
@@ -104,11 +103,6 @@ func (r *EditReceiver) attempt(ctx context.Context) (delay time.Duration, change
 		r.backoff.Reset()
 	}
 
-	if failure, ok := errors.AsType[answerError](err); ok && ctx.Err() == nil {
-		r.setProblem(failure.Error())
-		return r.backoff.Next(o.RefusedBackoffMax), nil
-	}
-
 	o.Logger.Debug("the subscription to the edits of the fleet's file has ended", "err", err)
 
 	return r.backoff.Next(o.OverloadBackoffMax), nil
@@ -150,24 +144,17 @@ func (r *EditReceiver) subscribeFailed(ctx context.Context, err error, since tim
 	return r.backoff.Next(maxDelay)
 }
 
-// answerError is an error of EditReceiver.answer.
-type answerError struct{ error }
-
 // receive answers the edits of an open subscription until that fails.
 func (r *EditReceiver) receive(ctx context.Context, c *cloud.Consumer) error {
 	bounds, err := c.Bounds()
 	if err == nil && !bounds.HasBacklog() {
-		err = r.catchUp(ctx, bounds.Last)
+		err = r.catchUp(ctx, c, bounds.Last)
 	}
 
 	for err == nil {
 		var arrived arrivals
 		if err = arrived.read(c); err == nil {
-			err = r.deliver(ctx, &arrived)
-		}
-
-		if err == nil {
-			err = c.Acknowledge(arrived.last)
+			err = r.deliver(ctx, c, &arrived)
 		}
 	}
 
@@ -175,7 +162,7 @@ func (r *EditReceiver) receive(ctx context.Context, c *cloud.Consumer) error {
 }
 
 // catchUp answers the acknowledged entry at last, unless this process has already answered the topic's last entry.
-func (r *EditReceiver) catchUp(ctx context.Context, last edge.Position) error {
+func (r *EditReceiver) catchUp(ctx context.Context, c *cloud.Consumer, last edge.Position) error {
 	if r.isCaughtUp || last.Entry < 0 {
 		r.setProblem(r.damage)
 		return nil
@@ -193,13 +180,31 @@ func (r *EditReceiver) catchUp(ctx context.Context, last edge.Position) error {
 		arrived.add(entry)
 	}
 
-	return r.deliver(ctx, &arrived)
+	return r.deliver(ctx, c, &arrived)
 }
 
-func (r *EditReceiver) deliver(ctx context.Context, arrived *arrivals) error {
-	if arrived.newest.Generation > 0 {
-		if err := r.answer(ctx, arrived.newest); err != nil {
-			return answerError{err}
+// deliver answers the newest edit, and acknowledges what has arrived. While answering fails, it keeps the consumer, by
+// which the administrator tells a connected gateway from one that is offline. A further entry ends the backoff.
+func (r *EditReceiver) deliver(ctx context.Context, c *cloud.Consumer, arrived *arrivals) error {
+	backoff := flow.Backoff{Min: r.backoff.Min}
+
+	for arrived.newest.Generation > 0 {
+		err := r.answer(ctx, arrived.newest)
+		if err == nil {
+			break
+		} else if ctx.Err() != nil {
+			return ctx.Err()
+		}
+
+		r.setProblem(err.Error())
+
+		// The bounds end the read, which also reports a failed connection.
+		retry := time.AfterFunc(backoff.Next(r.shared.opts.RefusedBackoffMax), func() { _ = c.AskBounds() })
+		err = arrived.read(c)
+		retry.Stop()
+
+		if err != nil {
+			return err
 		}
 	}
 
@@ -211,7 +216,11 @@ func (r *EditReceiver) deliver(ctx context.Context, arrived *arrivals) error {
 	r.isCaughtUp = true
 	r.setProblem(r.damage)
 
-	return nil
+	if !arrived.isUnacknowledged {
+		return nil
+	}
+
+	return c.Acknowledge(arrived.last)
 }
 
 // arrivals describes the entries that have arrived together.
@@ -219,28 +228,32 @@ type arrivals struct {
 	newest  api.Edit      // its Generation is 0 if none of them is an edit
 	last    edge.Position // that of the last entry
 	lastErr error         // why the last entry is not an edit
+
+	hasEntry         bool
+	isUnacknowledged bool // the subscription has delivered one of them
 }
 
 func (a *arrivals) add(entry *cloud.Entry) {
 	var e api.Edit
 	e, a.lastErr = api.DecodeEdit(entry.Payload())
 	a.last = entry.Position
+	a.hasEntry = true
 
 	if e.Generation > a.newest.Generation {
 		a.newest = e
 	}
 }
 
-// read waits for an entry, and reads on until the cloud has no later one.
+// read reads until a has an entry, and the bounds show that the cloud has no later one.
 func (a *arrivals) read(c *cloud.Consumer) error {
-	for hasEntry := false; ; {
+	for {
 		next, err := c.Next()
 		if err != nil {
 			return err
 		}
 
 		if next.Bounds != nil {
-			if hasEntry && !a.last.Less(next.Bounds.Last) {
+			if a.hasEntry && !a.last.Less(next.Bounds.Last) {
 				return nil
 			}
 
@@ -257,6 +270,6 @@ func (a *arrivals) read(c *cloud.Consumer) error {
 		}
 
 		a.add(&entry)
-		hasEntry = true
+		a.isUnacknowledged = true
 	}
 }

@@ -3,6 +3,7 @@ package systemtest
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -256,6 +257,55 @@ func TestEditArrivesWhileTheBufferIsFull(t *testing.T) {
 
 	s.apply(fleetRoutes("held") + "  downlinks: [{from: commands, mqtt: 'cmnd/#'}]\n")
 	s.wantRoutes("readings", "held")
+}
+
+// editsConsumer returns the address of the gateway's consumer of its edits, or "" if it has none.
+func (s *joinedSite) editsConsumer() string {
+	var stats struct {
+		Subscriptions map[string]struct{ Consumers []struct{ Address string } }
+	}
+	s.cloud.getJSON("/admin/v2/persistent/public/default/"+editsTopic+"/stats", &stats)
+
+	if consumers := stats.Subscriptions["wayside.pump-7"].Consumers; len(consumers) > 0 {
+		return consumers[0].Address
+	}
+
+	return ""
+}
+
+// wayside fleet apply calls a gateway without that consumer offline.
+func TestGatewayStaysConnectedWhileItCannotSaveItsAnswer(t *testing.T) {
+	t.Parallel()
+	s := newJoinedSite(t, "")
+	s.start()
+	cmdtest.Eventually(t, "the gateway listens for edits", func() bool { return s.editsConsumer() != "" })
+	consumer := s.editsConsumer()
+
+	// sendWhileBlocked puts a directory in the place of the file until saving has failed.
+	sendWhileBlocked := func(text, failure string) api.Edit {
+		path := filepath.Join(s.dataDir(), host.FleetFile)
+		if err := errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o755)); err != nil {
+			t.Fatal(err)
+		}
+
+		edit := s.send(api.Edit{YAML: text})
+		cmdtest.Eventually(t, "health reports that "+failure, func() bool {
+			return strings.Contains(s.run("status", "--json").stdout, failure)
+		})
+
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+
+		return edit
+	}
+
+	s.wantApplied(sendWhileBlocked(fleetRoutes("one"), "the edit cannot be saved"))
+	s.wantRefused(sendWhileBlocked("log: {level: debug}", "the refusal of an edit cannot be saved"), "")
+
+	if got := s.editsConsumer(); got != consumer {
+		t.Errorf("the consumer has changed from %q to %q", consumer, got)
+	}
 }
 
 func TestReceivedDownlinkSkipsTheCommandsFromBeforeItsEdit(t *testing.T) {

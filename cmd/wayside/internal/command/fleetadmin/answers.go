@@ -23,6 +23,7 @@ const (
 	superseded outcome = "superseded" // the gateway has answered a newer edit
 	unanswered outcome = "unanswered" // it is connected
 	offline    outcome = "offline"
+	blocked    outcome = "blocked" // it has reported that edits do not arrive
 	invited    outcome = "invited" // it has sent no status record yet
 	declined   outcome = "declined"
 	notJoined  outcome = "not joined" // it has a token of prepare-cloud, and nothing was sent
@@ -84,6 +85,8 @@ func whyAbsent(last api.Record) outcome {
 		return invited
 	case !last.AcceptsEdits:
 		return declined
+	case last.Degrades("fleet_edits_blocked"):
+		return blocked
 	}
 
 	return offline
@@ -116,6 +119,7 @@ func (r *rolloutResult) print(w io.Writer) {
 	line(r.with(invited), "not started yet, will get it later")
 	line(r.with(superseded), "already answered a newer edit")
 	line(r.with(unanswered), "connected, but no answer yet")
+	line(r.with(blocked), "last reported that edits do not arrive")
 	line(r.with(declined), "not accepting edits")
 	line(r.with(notJoined), "not joined, so not sent")
 
@@ -145,7 +149,8 @@ func (r *rolloutResult) failure() error {
 		lines = append(lines, "new gateways join with this file until you apply another")
 	}
 
-	add(unanswered, "did not answer in time; wayside fleet shows later answers")
+	add(unanswered, "did not answer in time; wayside fleet shows later answers, and faults such as a full disk")
+	add(blocked, "cannot receive edits; wayside status on the gateway shows why")
 	add(superseded, "got a newer edit meanwhile")
 	if !r.isForAll {
 		add(declined, "will not apply the file; join again without declining edits")

@@ -46,3 +46,15 @@ func TestGatewayThatAcceptsNoEditsIsAFailureOnlyIfItIsNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestGatewayThatTheCloudRefusesItsEditsIsNotCalledOffline(t *testing.T) {
+	for code, want := range map[string]outcome{"fleet_edits_blocked": blocked, "sensors_silent": offline} {
+		r := newRolloutResult("expect: []\n", true, map[string]int64{"pump-7": 5}, nil)
+		got := whyAbsent(api.Record{Edge: "pump-7", AcceptsEdits: true, Health: "warning", Problems: []string{code}})
+		r.Gateways[0].Outcome = got
+
+		if err := r.failure(); got != want || (err != nil) != (want == blocked) {
+			t.Errorf("with %s, the outcome is %s: %v", code, got, err)
+		}
+	}
+}
