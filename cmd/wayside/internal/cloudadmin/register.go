@@ -48,15 +48,16 @@ func (t *Tenant) Gateways(ctx context.Context) (fleet.Register, error) {
 	return register, nil
 }
 
-// updateRegister publishes the entries that differ from the grants. invited names a gateway that has just got its only
-// token, or is empty. A failure is only a warning, because the register is a view that the next command repairs.
-func (t *Tenant) updateRegister(ctx context.Context, invited string) {
-	if err := t.publishRegister(ctx, invited); err != nil {
+// updateRegister publishes the entries that differ from the grants. changed names a gateway that has just got its only
+// token or lost its last one, or is empty. A failure is only a warning, because the register is a view that the next
+// command repairs.
+func (t *Tenant) updateRegister(ctx context.Context, changed string) {
+	if err := t.publishRegister(ctx, changed); err != nil {
 		t.warn("wayside fleet does not show this change yet: %v", err)
 	}
 }
 
-func (t *Tenant) publishRegister(ctx context.Context, invited string) error {
+func (t *Tenant) publishRegister(ctx context.Context, changed string) error {
 	dialer, err := t.Dialer()
 	if err != nil {
 		return err
@@ -76,17 +77,26 @@ func (t *Tenant) publishRegister(ctx context.Context, invited string) error {
 		return err
 	}
 
-	return publish(ctx, dialer, t.Register(), changes(stored, wanted, invited, time.Now()))
+	return publish(ctx, dialer, t.Register(), changes(stored, wanted, changed, time.Now()))
 }
 
 // changes returns the messages that turn the register stored into wanted.
-func changes(stored, wanted fleet.Register, invited string, now time.Time) (messages []cloud.KeyedMessage) {
+func changes(stored, wanted fleet.Register, changed string, now time.Time) (messages []cloud.KeyedMessage) {
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
 		entry := wanted[name]
 		old, isStored := stored[name]
 		entry.Invited = old.Invited
-		if name == invited || (isStored && old.Revoked() && !entry.Revoked()) {
+		wasRevoked := isStored && old.Revoked()
+
+		switch {
+		case entry.Revoked() && wasRevoked && name != changed:
+			entry.RevokedAt = old.RevokedAt
+		case entry.Revoked():
+			entry.RevokedAt = now.UnixMilli()
+		case name == changed:
 			entry.Invited = now.UnixMilli()
+		case wasRevoked: // The register has missed the new token, which the gateway may have used since.
+			entry.Invited = old.RevokedAt
 		}
 
 		if entry != old {

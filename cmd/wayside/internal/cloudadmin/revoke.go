@@ -40,7 +40,7 @@ func (t *Tenant) Revoke(ctx context.Context, name string) error {
 		return err
 	}
 
-	t.updateRegister(ctx, "")
+	t.updateRegister(ctx, name)
 
 	return t.checkEnforcement(ctx, name+" has lost its grants", false)
 }

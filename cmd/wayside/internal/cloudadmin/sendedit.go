@@ -18,8 +18,8 @@ import (
 const concurrentEdits = 8
 
 // SendEdit publishes e for each of gateways, or for fleet.All. It raises the generation of e above that of the last
-// edit for the gateway, so that no edit hides a later one even if a clock was wrong. It ignores what a gateway
-// reports, because a forged record could use up the generations. It returns those that it has sent, also on an error.
+// edit for the gateway, so that no edit hides a later one even if a clock was wrong. It returns the generations
+// that it has sent, also on an error.
 func (t *Tenant) SendEdit(ctx context.Context, e api.Edit, gateways ...string) (map[string]int64, error) {
 	dialer, err := t.Dialer()
 	if err != nil {

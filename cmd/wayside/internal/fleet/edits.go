@@ -14,6 +14,14 @@ import (
 // milliseconds if that is higher, so that it also follows the edits that a restored cloud has forgotten.
 func NextGeneration(previous int64, now time.Time) int64 { return max(previous+1, now.UnixMilli()) }
 
+// IsPlausibleGeneration reports whether a wrong clock can explain a generation in a status record. The limit moves with
+// the time, so a forged record can neither use up the generations, nor make those of other gateways implausible.
+func IsPlausibleGeneration(generation int64, now time.Time) bool {
+	const years = 1000
+
+	return generation <= now.AddDate(years, 0, 0).UnixMilli()
+}
+
 // ReadEdit returns the last edit in a topic of the namespace config, which is given by its full name. Its Generation is
 // 0 if the topic is empty. If the last message is not an edit, the error wraps [api.ErrDamagedEdit].
 func ReadEdit(ctx context.Context, d *cloud.Dialer, topic string) (api.Edit, error) {

@@ -11,8 +11,11 @@ type Entry struct {
 	Joined bool `json:"joined,omitempty"`
 	// Invited is when the gateway got a token while it had none, in Unix milliseconds, or 0 if that is unknown. A
 	// status record from before then is that of its predecessor.
-	Invited int64  `json:"invited,omitempty"`
-	Layout  Layout `json:"layout"`
+	Invited int64 `json:"invited,omitempty"`
+	// RevokedAt is when the gateway lost its last token, in Unix milliseconds. It is 0 if that is unknown, or if the
+	// gateway has a token. A status record from after then shows that the entry is out of date.
+	RevokedAt int64  `json:"revokedAt,omitempty"`
+	Layout    Layout `json:"layout"`
 }
 
 // Revoked reports whether the gateway has no token.

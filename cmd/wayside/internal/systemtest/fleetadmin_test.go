@@ -11,6 +11,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -26,6 +27,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/fleet"
 	"wayside/cmd/wayside/internal/joinfile"
+	"wayside/uplink/api"
 	"wayside/uplink/cloud"
 )
 
@@ -275,6 +277,45 @@ func TestGatewayGetsTheEditThatItHasMissedWithoutAToken(t *testing.T) {
 
 		if edit, err := fleet.ReadEdit(t.Context(), h.dialer(), "persistent://acme/config/pump-7"); edit.YAML != text {
 			t.Errorf("after %s, the gateway's last edit is %q: %v", verb, edit.YAML, err)
+		}
+	}
+}
+
+func TestRegisterThatHasMissedAnInvitationKeepsTheRecordsSinceTheRevocation(t *testing.T) {
+	h := startAdministeredHub(t)
+	h.add("pump-7")
+	h.command("fleet revoke pump-7").want(t, exit.OK, anything, "")
+	revoked := h.register()["pump-7"].RevokedAt
+
+	h.command("prepare-cloud gateway acme pump-7 DIR/7", "SERVICE_URL", "").want(t, exit.OK, anything, "SERVICE_URL")
+	h.add("pump-8")
+
+	if entry := h.register()["pump-7"]; revoked == 0 || entry.Invited != revoked || entry.RevokedAt != 0 {
+		t.Errorf("after a revocation at %d, the entry is %+v", revoked, entry)
+	}
+}
+
+func TestEditFollowsAGenerationThatARestoredCloudHasForgotten(t *testing.T) {
+	h := startAdministeredHub(t)
+	text := h.add("pump-7").Fleet
+	h.add("pump-8")
+	h.add("pump-9")
+
+	// pump-7 has answered an edit from a clock in the year 2100. No clock explains the record of pump-9.
+	const future = 4_102_444_800_000
+	for name, generation := range map[string]int64{"pump-7": future, "pump-9": math.MaxInt64} {
+		record := api.Record{Edge: name, Health: api.HealthOK, Interval: 900, EditGeneration: generation}
+		record.AcceptsEdits = true
+		h.command("pub acme/status/wayside.status --token-file DIR/admin.token --url "+h.url+
+			" --key "+name+" -m "+string(record.Encode())).want(t, exit.OK, anything, "")
+	}
+
+	h.apply(text+"# edited\n", "").want(t, exit.Failure, "already answered a newer edit: pump-9\n", anything)
+
+	for _, name := range []string{"all", "pump-7", "pump-8", "pump-9"} {
+		edit, err := fleet.ReadEdit(t.Context(), h.dialer(), "persistent://acme/config/"+name)
+		if err != nil || edit.Generation != future+1 {
+			t.Errorf("the edit for %s has the generation %d: %v", name, edit.Generation, err)
 		}
 	}
 }

@@ -231,9 +231,22 @@ func (r *rollout) prepare(ctx context.Context, text string, targets []string) (a
 		return api.Edit{}, err
 	}
 
-	edit := api.Edit{Generation: fleet.NextGeneration(common.Generation, time.Now()), YAML: text, Force: r.force}
+	previous := max(common.Generation, r.highestAnswer())
+	edit := api.Edit{Generation: fleet.NextGeneration(previous, time.Now()), YAML: text, Force: r.force}
 
 	return edit, t.AllowTopics(ctx, topics)
+}
+
+// highestAnswer returns the highest generation that a gateway has answered. A restored cloud can lack that edit, and a
+// wrong clock can have dated it in the future.
+func (r *rollout) highestAnswer() (highest int64) {
+	for _, record := range r.latestRecords() {
+		if fleet.IsPlausibleGeneration(record.EditGeneration, time.Now()) {
+			highest = max(highest, record.EditGeneration)
+		}
+	}
+
+	return highest
 }
 
 // latestRecords returns the status records by gateway. A gateway without one has the zero value.

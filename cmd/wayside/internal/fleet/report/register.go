@@ -60,6 +60,12 @@ func (d *device) isPredecessor(entry fleet.Entry, c consumers) bool {
 	return isOlder && !entry.Revoked() && c.lacks(d.record.Edge)
 }
 
+// hasReturned reports whether the record is from after the revocation in entry. The gateway then has a token that the
+// register has missed, because it was granted by hand or without access to the register's topic.
+func (d *device) hasReturned(entry fleet.Entry) bool {
+	return entry.RevokedAt > 0 && d.seen.After(time.UnixMilli(entry.RevokedAt).Add(clockTolerance))
+}
+
 // withoutRecord returns the row of a registered gateway that has not reported.
 func withoutRecord(name string, entry fleet.Entry) Gateway {
 	g := Gateway{Name: name, State: StateInvited, Healthy: true}

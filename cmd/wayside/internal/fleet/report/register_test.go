@@ -83,6 +83,23 @@ silent at unlisted: home/boiler, \u001b[2J and 3 more
 	}
 }
 
+func TestGatewayThatReportsAfterItsRevocationIsNotShownAsRevoked(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	revoked := now.Add(-2 * time.Hour)
+
+	for after, want := range map[time.Duration]string{
+		-time.Second: StateRevoked, 30 * time.Second: StateRevoked, time.Hour: StateSilent, 2 * time.Hour: api.HealthOK,
+	} {
+		f := newRecords(now)
+		f.addEntry("pump-7", fmt.Appendf(nil, `{"tokens":0,"revokedAt":%d}`, revoked.UnixMilli()))
+		addRecord(f, "p", "pump-7", revoked.Add(after), time.Time{}, nil)
+
+		if got := f.report(now, consumers{}).Devices[0].State; got != want {
+			t.Errorf("with a record from %v after the revocation, the state is %s, want %s", after, got, want)
+		}
+	}
+}
+
 func TestRecordInAnOwnTopicCountsOnlyForItsGateway(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	tenant := fleet.Tenant{Name: "acme", Layout: fleet.Own}

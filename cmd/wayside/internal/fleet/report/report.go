@@ -104,7 +104,7 @@ func (f *records) report(now time.Time, c consumers) *Report {
 
 		couldReport := !f.followed || f.listened-d.heard >= silentIntervals*d.interval()
 		row := d.assess(now, f.started, couldReport, c)
-		if isRegistered {
+		if isRegistered && !d.hasReturned(entry) {
 			row.applyEntry(entry)
 		}
 
