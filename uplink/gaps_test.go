@@ -456,3 +456,48 @@ func wantSkipped(t *testing.T, records []gapRecord, messages uint64) {
 		t.Errorf("got the gap records %+v, want one for %d skipped messages", records, messages)
 	}
 }
+
+// A crash undoes a drop that is not saved, and the messages are then sent after all.
+func TestGapRecordWaitsUntilItsDropIsSaved(t *testing.T) {
+	t.Parallel()
+
+	for name, routes := range map[string][]Route{
+		"a route":         {{From: "in-*", To: "out-{1}"}},
+		"a removed route": {{From: "other", To: "out-a"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newFixture(t, patient)
+			fx.publish("in-a", 0, 3)
+			fx.awaitDrained("in-a")
+			fx.setOutage(true)
+			fx.status("in-a", func(s TopicStatus) bool { return s.Reconnects > 0 })
+			fx.publish("in-a", 3, 9)
+			if err := fx.up.Reload(routes, 0); err != nil {
+				t.Fatal(err)
+			}
+
+			fx.store.Fail(edge.ErrStoreFull)
+			err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any")
+			if !errors.Is(err, edge.ErrStoreFull) {
+				t.Fatalf("the drop returned %v, want %v", err, edge.ErrStoreFull)
+			}
+
+			fx.setOutage(false)
+
+			var records []gapRecord
+			fx.cloud.until(t, "an attempt to send the record", func() bool {
+				records = fx.gapRecords()
+				return len(records) > 0 || strings.Contains(fx.up.gaps.lastError(), edge.ErrStoreFull.Error())
+			})
+			if len(records) > 0 {
+				t.Fatalf("the cloud has %+v before the drop is saved", records)
+			}
+
+			fx.store.Fail(nil)
+			if records = fx.awaitAccounted("out-a", 9); len(records) != 1 || records[0].Messages != 6 {
+				t.Errorf("got %+v, want one record of 6 messages", records)
+			}
+		})
+	}
+}

@@ -16,6 +16,7 @@ import (
 // is removed.
 type orphan struct {
 	stored *broker.OrphanedGaps // has no Gaps if the cursor exists
+	topic  *topic.Topic         // that of an existing cursor, once it is loaded
 	name   edge.TopicName       // the local topic or queue
 	gaps   int
 	target edge.TopicName
@@ -145,6 +146,7 @@ func (gr *gapRound) reportIdleCursor(o *orphan) error {
 		return err
 	}
 
+	o.topic = t
 	o.stored.IncarnationID = t.IncarnationID()
 	gaps, err := t.Subscriptions().Gaps(gr.ctx, o.stored.Subscription)
 
@@ -166,7 +168,7 @@ func (gr *gapRound) sendOrphaned(o *orphan, g *edge.Gap) bool {
 
 	for {
 		to, ok := gr.gapTopicOf(o)
-		if ok && gr.send(&r, to, o.stored.Subscription, g) {
+		if ok && gr.send(&r, to, gapCursor{topic: o.topic, subscription: o.stored.Subscription}, g) {
 			return true
 		}
 

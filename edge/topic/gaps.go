@@ -3,6 +3,7 @@ package topic
 import (
 	"context"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -308,6 +309,26 @@ func (c *Consumer) Gaps() []edge.Gap {
 	defer c.sub.mu.Unlock()
 
 	return c.sub.cursor.Gaps.Report()
+}
+
+// PassedGaps is like Gaps, but omits those after an unacknowledged message. A later drop can include such a gap, which
+// counts only once if it has not been removed. It may read from the store.
+func (c *Consumer) PassedGaps() []edge.Gap {
+	s := c.sub
+	ledgers := s.topic.log.Ledgers()
+
+	s.mu.Lock()
+	gaps := s.cursor.Gaps.Report()
+	first, hasBacklog := s.cursor.FirstUnacked(ledgers)
+	s.mu.Unlock()
+
+	if !hasBacklog || len(gaps) == 0 {
+		return gaps
+	}
+
+	next := s.topic.gapOfEntry(ledgers, first).First
+
+	return slices.DeleteFunc(gaps, func(g edge.Gap) bool { return g.Last >= next })
 }
 
 // AckGap removes a gap that Gaps has returned. done runs after the commit.

@@ -168,3 +168,55 @@ func TestDamagedEntriesRecordGaps(t *testing.T) {
 	})
 	wantGaps(k, c, damaged(0, 2), damaged(12, 17), damaged(27, 29))
 }
+
+// A drop covers every index up to its end, including a gap that was found ahead of the cursor.
+func TestGapAheadOfTheCursorCountsOnceWhenALaterDropIncludesIt(t *testing.T) {
+	for name, addGap := range map[string]func(*brokertest.Kit, *topic.Topic, edge.Position) error{
+		"damage": func(k *brokertest.Kit, tp *topic.Topic, at edge.Position) error {
+			k.Store.Damage(tp.Name(), at)
+			return nil
+		},
+		"a dead letter without room": func(_ *brokertest.Kit, tp *topic.Topic, _ edge.Position) error {
+			return tp.Retention().DropWithoutDeadLetter(t.Context(), "up", edge.Gap{First: 2, Last: 2})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := brokertest.New(t, brokertest.WithGapTracking)
+			tp := k.Topic("gaps")
+			c, _ := k.Subscribe(tp, brokertest.Subscription("up", edge.Exclusive))
+			p, _ := k.Producer(tp, edge.ProducerOptions{})
+			at := k.PublishAll(p, brokertest.Messages(5, brokertest.HundredBytes)...)
+			c.Close()
+
+			k.Restart(brokertest.WithGapTracking) // empties the cache
+			tp = k.Topic("gaps")
+			if err := addGap(k, tp, at[2]); err != nil {
+				t.Fatal(err)
+			}
+
+			c, _ = k.Subscribe(tp, brokertest.Subscription("up", edge.Exclusive))
+			c.Flow(5)
+			brokertest.Eventually(t, "the gap", c.HasGaps)
+
+			var reported int64
+			report := func() {
+				for _, g := range c.PassedGaps() {
+					reported += g.Messages()
+					c.AckGap(g, nil)
+				}
+			}
+			report()
+
+			c.Close()
+			c, _ = k.Subscribe(tp, brokertest.Subscription("up", edge.Exclusive))
+			if err := tp.Subscriptions().SkipAll(t.Context(), "up"); err != nil {
+				t.Fatal(err)
+			}
+
+			report()
+			if reported != 5 {
+				t.Errorf("the gaps have %d messages, want 5", reported)
+			}
+		})
+	}
+}

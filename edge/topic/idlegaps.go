@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
+	"wayside/edge/async"
 )
 
 // Gaps is like Consumer.Gaps for a subscription that may have no consumer.
@@ -17,6 +18,21 @@ func (ss *SubscriptionSet) Gaps(ctx context.Context, name string) ([]edge.Gap, e
 	defer s.mu.Unlock()
 
 	return s.cursor.Gaps.Report(), nil
+}
+
+// SaveGaps blocks until the present gaps of a subscription are durable, and with them their drops.
+func (ss *SubscriptionSet) SaveGaps(ctx context.Context, name string) error {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return err
+	}
+
+	return async.Wait(ctx, func(done func(error)) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+
+		s.cursorChangedLocked(done)
+	})
 }
 
 // AckGap is like Consumer.AckGap for a result of Gaps. It does not wait for the commit.
