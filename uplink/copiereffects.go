@@ -37,14 +37,15 @@ func copierEffects(b *broker.Broker, former []plan.Plan, t *route.Table) (effect
 	return effects
 }
 
-// unselectedEffects describes the routes with From in t that continue where an MQTT route ends, and so skip the stored
-// messages that it has not selected. former are the plans before the edit.
+// unselectedEffects describes the routes with From in t that continue where an MQTT route ends, and first send the
+// stored messages that it has not selected. former are the plans before the edit.
 func unselectedEffects(former []plan.Plan, t *route.Table) (effects []string) {
-	for _, p := range former {
+	for i, p := range former {
 		filters := p.Last().Filters
-		if p.Active() && t.SendsQueuesOf(&p) && !filters.Covers(plan.Filter{Match: "#"}) {
-			effects = append(effects, fmt.Sprintf("the route that replaces %s does not send the stored messages of "+
-				`other MQTT topics; they are sent if you first reload with mqtt: "#"`, filters))
+		isCompleted := t.SendsQueuesOf(&p) && t.Copiers[i].Last().Number != p.Last().Number
+		if isCompleted && !filters.Covers(plan.Filter{Match: "#"}) {
+			effects = append(effects,
+				fmt.Sprintf("the route that replaces %s also sends the stored messages of other MQTT topics", filters))
 		}
 	}
 

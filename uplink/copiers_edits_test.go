@@ -367,21 +367,72 @@ func TestPreviewNamesTheTargetOfAQueueWhoseForwarderHasNotStarted(t *testing.T) 
 	}
 }
 
-func TestPreviewOfASwitchToFromSaysHowToSendUnselectedMessages(t *testing.T) {
+func TestPreviewOfASwitchToFromNamesTheUnselectedMessages(t *testing.T) {
 	t.Parallel()
-	const advice = `first reload with mqtt: "#"`
+	const effect = "also sends the stored messages of other MQTT topics"
 	from := Route{From: "mqtt", To: "out"}
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1", "b/1")
-	if got := fx.preview(from); !strings.Contains(got, advice) {
-		t.Errorf("the preview is %q, want %q", got, advice)
+	if got := fx.preview(from); !strings.Contains(got, effect) {
+		t.Errorf("the preview is %q, want %q", got, effect)
 	}
 
 	fx.reload(Route{MQTT: "#", To: "out"})
-	if got := fx.preview(from); strings.Contains(got, advice) {
+	if got := fx.preview(from); strings.Contains(got, effect) {
 		t.Errorf("the preview is %q although all messages are selected", got)
 	}
 
 	fx.reload(from)
 	fx.expect("out", 2)
+}
+
+func TestRouteWithFromSendsWhatTheMQTTRouteBeforeItHasNotSelected(t *testing.T) {
+	t.Parallel()
+	mqtt := Route{MQTT: "a/#", To: "out"}
+	from := Route{From: "mqtt", To: "out"}
+
+	for name, replace := range map[string]func(*mqttFixture){
+		"at a reload":     func(fx *mqttFixture) { fx.reload(from) },
+		"after a crash":   func(fx *mqttFixture) { fx.crash(from) },
+		"after a removal": func(fx *mqttFixture) { fx.reload(); fx.reload(from) },
+		"twice":           func(fx *mqttFixture) { fx.reload(from); fx.reload(mqtt); fx.crash(from) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newMQTTFixture(t, mqtt)
+			fx.send(0, "a/1")
+			fx.settle()
+
+			fx.setPaused("", true)
+			fx.send(1, "b/1")
+			fx.send(2, "$SYS/load")
+			fx.send(3, "")
+			fx.send(4, "b/1", "a/1")
+			replace(fx)
+			fx.send(6, "b/1")
+			fx.crash(from)
+			fx.setPaused("", false)
+			fx.settle()
+			fx.holds("out", "0 5 1 2 3 4 6")
+		})
+	}
+}
+
+func TestReturnToFromSendsOnlyWhatWasNotSelectedMeanwhile(t *testing.T) {
+	t.Parallel()
+	from := Route{From: "mqtt", To: "out"}
+	fx := newMQTTFixture(t, from)
+	fx.send(0, "b/1")
+	fx.settle()
+
+	fx.setPaused("", true)
+	fx.send(1, "b/1")
+	fx.reload(Route{MQTT: "a/#", To: "out", Priority: priority.High})
+	fx.send(2, "b/1")
+	fx.reload(from)
+	fx.send(3, "b/1")
+	fx.reload(from)
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("out", "0 1 2 3")
 }

@@ -71,9 +71,16 @@ func (d *drainOrder) copierLimit(
 		}
 
 	case !r.BacklogOnly:
-		if c.fills(ctx, p.Queue(priority.Normal)) {
-			return edge.Earliest
+		if !c.fills(ctx, p.Queue(priority.Normal)) {
+			break
 		}
+
+		// The cursor's older backlog must not wait: the queue follows it, and the copier may wait for room there.
+		if source := d.broker.Loaded(name); source != nil {
+			return p.Untouched(copier.CurrentPass(p, source))
+		}
+
+		return edge.Earliest
 
 	case !r.High(): // a pass that is older than the cursor's backlog may still wait for room
 		source := d.broker.Loaded(name)

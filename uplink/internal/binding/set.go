@@ -77,6 +77,15 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 	return last
 }
 
+// MayForward reports whether a topic has a cursor that is not suspended and serves a target, or has named none yet.
+func MayForward(t *topic.Topic, target edge.TopicName) bool {
+	cursors := decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix))
+
+	return slices.ContainsFunc(cursors, func(c *cursor) bool {
+		return c.collects() && (c.Target == "" || withoutPartition(c.Target) == target.String())
+	})
+}
+
 // HasLeftover reports whether an MQTT route of one priority sends a backlog that a route with From has left on a
 // topic for a target. It may read from the store.
 func HasLeftover(

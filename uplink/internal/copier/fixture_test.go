@@ -245,7 +245,10 @@ func (fx *fixture) rewind(to edge.Position) {
 func (fx *fixture) edit(filters ...plan.Filter) {
 	fx.stop()
 
-	e := plan.Edit{End: func(edge.TopicName) edge.Position { return fx.source.Ledgers().End() }}
+	e := plan.Edit{
+		End:       func(edge.TopicName) edge.Position { return fx.source.Ledgers().End() },
+		IsDrained: func(*plan.Plan) bool { return false },
+	}
 	if len(filters) > 0 {
 		e.Wants = []plan.Want{{Source: fx.source.Name(), Target: topicName(fx.t, "out"), Filters: filters}}
 	}

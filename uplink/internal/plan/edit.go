@@ -24,6 +24,9 @@ type Edit struct {
 	OldestUnsent func(*Plan) uint64
 	// IsDrained reports whether a route without a filter has the source and the target of a plan.
 	IsDrained func(*Plan) bool
+	// Forwarded returns the position up to which routes without a filter have handled the source of a plan for its
+	// target. It is called only if IsDrained.
+	Forwarded func(*Plan) edge.Position
 }
 
 // Apply returns the plans after the edit, and does not modify former. No plan is removed.
@@ -66,7 +69,31 @@ func (e *Edit) Apply(former []Plan) []Plan {
 		}
 	}
 
+	for i := range former {
+		if p := &former[i]; !plans[i].Active() && e.IsDrained(p) {
+			plans[i].complete(plans, e.Forwarded(p), e.End(p.Source))
+		}
+	}
+
 	return plans
+}
+
+// complete adds a last pass that copies all messages after a position which the plans have not copied for the target of
+// p. A route without a filter continues where p ends, and would skip them. complete does nothing if none can be left.
+func (p *Plan) complete(plans []Plan, after, stored edge.Position) {
+	last := *p.Last()
+	everything := Want{Source: p.Source, Target: last.Target, Filters: Selection{{Match: "#", All: true}}}
+
+	completed := *p
+	completed.Passes = slices.Clone(p.Passes)
+	completed.addPass(plans, &everything, last.Number+1, stored)
+
+	added := completed.Last()
+	added.After = edge.Max(added.After, after)
+	added.UpTo = last.UpTo
+	if added.After.Less(added.UpTo) {
+		*p = completed
+	}
 }
 
 // match returns for each plan the want that it continues with, or nil.
