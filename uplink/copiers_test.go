@@ -543,6 +543,28 @@ func TestMessageThatCannotBeQueuedIsNotReportedAsForwarded(t *testing.T) {
 	fx.holds("out", "0 1")
 }
 
+func TestFlushedMessageThatTheCopierHasNotReadIsNotReportedAsForwarded(t *testing.T) {
+	t.Parallel()
+
+	for _, prio := range priority.All() {
+		fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out", Priority: prio})
+		fx.send(0, "a/1")
+		fx.settle()
+
+		// The flush gives up waiting, as it does while the copier waits for the store.
+		fx.up.copiers.stop()
+		fx.send(1, "a/1")
+		fx.up.copiers.catchUpWithin(t.Context(), 0)
+		if st := fx.up.Status(); st.Uncounted != 1 {
+			t.Errorf("%v: %d topics are uncounted, want 1", prio, st.Uncounted)
+		}
+
+		fx.reload(fx.opts.Routes...)
+		fx.settle()
+		fx.holds("out", "0 1")
+	}
+}
+
 func TestChunkedMessageIsCopiedWhole(t *testing.T) {
 	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a", To: "out"})

@@ -408,9 +408,11 @@ func (u *Uplink) topicStatus() []TopicStatus {
 func (u *Uplink) statusOf(f *runningForwarder) TopicStatus {
 	// The copier is read before the forwarder, so that no message is missing from both.
 	var lag copier.Lag
+	isFlushing := false
 	c := u.copiers.find(f.Topic)
 	if c != nil {
 		lag = c.Lag(c.Plan.PriorityOf(f.Topic))
+		isFlushing = c.IsFlushing(u.run) // after Lag, because a copy that fails is flushed before it leaves the lag
 	}
 
 	s := f.Status()
@@ -429,6 +431,10 @@ func (u *Uplink) statusOf(f *runningForwarder) TopicStatus {
 	t.Repeated += u.copiers.repeated.Of(f.Topic)
 	if c != nil {
 		c.addStatus(&t, f.Topic, lag)
+	}
+
+	if isFlushing && t.Backlog == t.Lingering { // the route only seems to be up to date
+		t.counted = false
 	}
 
 	t.Queued, t.awaitsNTP, t.overDataCap = f.DescribeWait(&t.TopicStatus)

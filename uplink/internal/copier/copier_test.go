@@ -134,6 +134,10 @@ func TestFullStoreStopsTheCopierAndLosesNothing(t *testing.T) {
 		fx.settle()
 		fx.wantHeld(1)
 
+		if lag := fx.copier.Lag(priority.Normal); lag.Pending == 0 && !fx.copier.IsFlushing(t.Context()) {
+			t.Error("nothing shows that the message is not in its queue")
+		}
+
 		if err := fx.interrupt(); !errors.Is(err, edge.ErrStoreFull) {
 			t.Errorf("Run returned %v, want %v", err, edge.ErrStoreFull)
 		}
