@@ -1,13 +1,13 @@
 package load
 
 import (
-	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"iter"
-	"regexp"
 	"strings"
+
+	"github.com/tidwall/gjson"
 
 	"wayside/edge/reading"
 )
@@ -24,7 +24,7 @@ func cellsOf(payload []byte) iter.Seq2[string, string] {
 		switch content := reading.Parse(payload); {
 		case content.JSON != nil:
 			f := flattener{yield: yield, uses: map[string]int{}}
-			f.add("value", content.JSON, 0)
+			f.add("value", string(content.JSON), 0)
 		case content.Text != nil:
 			yield("text", asText(string(content.Text)))
 		case len(payload) > 0:
@@ -40,40 +40,44 @@ type flattener struct {
 }
 
 // add reports whether more cells are wanted.
-func (f *flattener) add(name string, value []byte, depth int) bool {
+func (f *flattener) add(name, value string, depth int) bool {
 	switch value[0] {
 	case '{':
 		if len(value) > len("{}") && depth < maxDepth && len(name) < maxText {
 			return f.addMembers(name, value, depth)
 		}
 	case '"':
-		var text string
-		_ = json.Unmarshal(value, &text) // It is valid.
-
-		return f.yield(f.unique(name), asText(text))
+		return f.yield(f.unique(name), asText(unquote(value)))
 	case 'n':
 		return f.yield(f.unique(name), "")
 	case '[':
 	default: // a number, true or false
-		return f.yield(f.unique(name), string(value))
+		return f.yield(f.unique(name), value)
 	}
 
-	return f.yield(f.unique(name), asText(string(value)))
+	return f.yield(f.unique(name), asText(value))
 }
 
-func (f *flattener) addMembers(name string, object []byte, depth int) bool {
-	// The object is valid, so the decoder cannot fail.
-	decoder := json.NewDecoder(bytes.NewReader(object))
-	for _, _ = decoder.Token(); decoder.More(); {
-		key, _ := decoder.Token()
+func (f *flattener) addMembers(name, object string, depth int) bool {
+	wantsMore := true
+	gjson.Parse(object).ForEach(func(key, member gjson.Result) bool {
+		wantsMore = f.add(storable(name+"."+unquote(key.Raw)), member.Raw, depth+1)
+		return wantsMore
+	})
 
-		var member json.RawMessage
-		if decoder.Decode(&member) != nil || !f.add(storable(fmt.Sprint(name, ".", key)), member, depth+1) {
-			return false
-		}
+	return wantsMore
+}
+
+// unquote returns the text of a valid JSON string. Half a surrogate pair becomes U+FFFD.
+func unquote(quoted string) string {
+	if !strings.Contains(quoted, `\`) {
+		return quoted[1 : len(quoted)-1]
 	}
 
-	return true
+	var text string
+	_ = json.Unmarshal([]byte(quoted), &text) // It is valid.
+
+	return text
 }
 
 // unique appends #2, #3 and so on to a name that the payload has used already, as with a duplicate key.
@@ -85,19 +89,32 @@ func (f *flattener) unique(name string) string {
 	return f.unique(fmt.Sprint(name, "#", f.uses[name]))
 }
 
-// formulaStart matches where a spreadsheet can begin a formula: at the start of a cell, and after a character at which
-// it splits cells in some languages.
-var formulaStart = regexp.MustCompile(`(^|[;\t\r\n])([ "]*[-=+@])`)
-
-// asText inserts apostrophes, so that a spreadsheet takes no part of text for a formula.
+// asText inserts apostrophes, so that a spreadsheet takes no part of text for a formula. One can begin at the start of
+// a cell, and after a character at which spreadsheets split cells in some languages.
 func asText(text string) string {
 	if strings.HasPrefix(text, "\t") || strings.HasPrefix(text, "\r") {
 		text = "'" + text
 	}
 
-	if !strings.ContainsAny(text, "-=+@") {
-		return text
-	}
+	var marked strings.Builder
+	copied := 0
+	for start := 0; ; {
+		if isFormula(text[start:]) {
+			marked.WriteString(text[copied:start])
+			marked.WriteByte('\'')
+			copied = start
+		}
 
-	return formulaStart.ReplaceAllString(text, "$1'$2")
+		separator := strings.IndexAny(text[start:], ";\t\r\n")
+		if separator < 0 {
+			return marked.String() + text[copied:]
+		}
+
+		start += separator + 1
+	}
+}
+
+func isFormula(cell string) bool {
+	cell = strings.TrimLeft(cell, ` "`)
+	return cell != "" && strings.IndexByte("-=+@", cell[0]) >= 0
 }

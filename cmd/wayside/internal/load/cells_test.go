@@ -23,6 +23,10 @@ func TestCellsKeepDigitsAndNeverBecomeFormulas(t *testing.T) {
 		`{"a.b":1,"a":{"b":2}}`:   {"value.a.b": "1", "value.a.b#2": "2"},
 		`{"a":"\u003d1","b":"-"}`: {"value.a": "'=1", "value.b": "'-"},
 		`{"a":nan,"b":true}`:      {"value.a": "", "value.b": "true"},
+		`{"a":"\\","b":"\",}"}`:   {"value.a": `\`, "value.b": `",}`},
+		`{"\u0061:":[{},"]"]}`:    {"value.a:": `[{},"]"]`},
+		`{"a":{"b":[1]},"c":2}`:   {"value.a.b": "[1]", "value.c": "2"},
+		"-;; \"@;\t=":             {"text": "'-;;' \"@;\t'="},
 		`{"a":{},"b":1e999}`:      {"value.a": "{}", "value.b": "1e999"},
 	} {
 		if got := maps.Collect(cellsOf([]byte(payload))); !maps.Equal(got, want) {

@@ -1,6 +1,7 @@
 package load
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"encoding/csv"
@@ -69,7 +70,7 @@ func (d Database) Export(ctx context.Context, w io.Writer, s Selection) (Exporte
 		record = append(record, asText(name))
 	}
 
-	out := csv.NewWriter(w)
+	out := csv.NewWriter(bufio.NewWriterSize(w, 64<<10)) // It uses this buffer in place of its small one.
 	if err := out.Write(record); err != nil {
 		return Exported{}, err
 	}
