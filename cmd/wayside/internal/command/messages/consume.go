@@ -216,7 +216,7 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 
 	o.Auth = env.Credentials.PulsarAuth()
 	o.Notices = env.Stderr
-	o.Handle = func(m pulsar.Message, gateway string) error { return f.print(env.Stdout, m, gateway) }
+	o.Handle = f.printer(env.Stdout)
 	closeSources, err := tail(ctx, client, o)
 	closeWithTimeout(closeSources, client.Close)
 
@@ -237,27 +237,40 @@ type JSON struct {
 	Base64      []byte            `json:"payload_base64,omitempty"`
 }
 
-// print writes a message. gateway is its sender if the topic tells that, and otherwise "".
-func (f *consumeFlags) print(w io.Writer, message pulsar.Message, gateway string) error {
-	if !f.asJSON {
-		if !tty.IsTerminal(w) { // a pipe or file gets the exact bytes
-			w = tty.Unescaped(w)
-		}
+// printer returns a function for tailOptions.Handle that writes each message to w.
+func (f *consumeFlags) printer(w io.Writer) func(m pulsar.Message, gateway string) error {
+	if f.asJSON {
+		return func(m pulsar.Message, gateway string) error { return printJSON(w, m, gateway) }
+	}
 
-		prefix := ""
-		if f.topics {
-			prefix = tty.Escape(command.ShortName(message.Topic())) + " "
-		}
+	if !tty.IsTerminal(w) { // a pipe or file gets the exact bytes
+		w = tty.Unescaped(w)
+	}
 
-		if f.keys && message.Key() != "" {
-			prefix += tty.Escape(message.Key()) + " "
-		}
+	var line []byte
 
-		_, err := fmt.Fprintf(w, "%s%s\n", prefix, message.Payload())
+	return func(m pulsar.Message, _ string) error {
+		line = f.appendLine(line[:0], m)
+		_, err := w.Write(line)
 
 		return err
 	}
+}
 
+func (f *consumeFlags) appendLine(line []byte, message pulsar.Message) []byte {
+	if f.topics {
+		line = append(line, tty.Escape(command.ShortName(message.Topic()))+" "...)
+	}
+
+	if f.keys && message.Key() != "" {
+		line = append(line, tty.Escape(message.Key())+" "...)
+	}
+
+	return append(append(line, message.Payload()...), '\n')
+}
+
+// printJSON writes a message. gateway is its sender if the topic tells that, and otherwise "".
+func printJSON(w io.Writer, message pulsar.Message, gateway string) error {
 	id := message.ID()
 	p := JSON{
 		ID:          fmt.Sprintf("%d:%d", id.LedgerID(), id.EntryID()),
