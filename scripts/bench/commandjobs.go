@@ -9,8 +9,12 @@ import (
 	"time"
 )
 
-// commandStarts is the number of commands that each publish one message.
-const commandStarts = 10
+const (
+	commandStarts = 10 // commands that each publish one message
+
+	// maxLines is the largest input of one command. mosquitto_pub stops early if its 16-bit packet IDs wrap around.
+	maxLines = 60_000
+)
 
 func waysideCommands(t *trial) error {
 	b, err := t.startBroker("wayside")
@@ -64,17 +68,23 @@ func (t *trial) measureCommands(pubOne, pubLines, sub []string) error {
 
 	t.record("start", total, commandStarts)
 
-	var lines []byte
-	for i := range t.count {
-		lines = append(append(lines, t.readings[i%len(t.readings)]...), '\n')
+	total = 0
+
+	for first := 0; first < t.count; first += maxLines {
+		var lines []byte
+		for i := first; i < min(first+maxLines, t.count); i++ {
+			lines = append(append(lines, t.readings[i%len(t.readings)]...), '\n')
+		}
+
+		_, used, err := runCommand(lines, pubLines...)
+		if err != nil {
+			return err
+		}
+
+		total += used
 	}
 
-	_, used, err := runCommand(lines, pubLines...)
-	if err != nil {
-		return err
-	}
-
-	t.record("pub", used, t.count)
+	t.record("pub", total, t.count)
 
 	all := commandStarts + t.count
 	printed, used, err := runCommand(nil, append(sub, strconv.Itoa(all))...)
