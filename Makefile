@@ -42,7 +42,7 @@ differential: build ## compare the built broker with a real Pulsar, frame by fra
 dashboard: build ## test the dashboard in a headless browser; PICTURES=DIR keeps the screenshots
 	@scripts/e2e/dashboard/run $(PICTURES)
 
-bench: build ## measure a simulated SD card and this disk, and generate docs/reference/benchmarks.md (65 minutes); needs root
+bench: build ## measure a simulated SD card and this disk, and generate docs/reference/benchmarks.md (50 minutes); needs root
 	@scripts/bench/measure
 
 gen: ## regenerate the protobuf code and the reference pages

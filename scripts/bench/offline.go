@@ -136,8 +136,8 @@ func copyProgram(from, to string) error {
 func outage(args []string) error {
 	o := newSiteOptions("outage", 1024)
 	r := &outageRun{}
-	o.flags.DurationVar(&r.backlogTime, "backlog", 5*time.Minute, "time for which the cloud is unreachable")
-	o.flags.DurationVar(&r.drainTime, "drain", 3*time.Minute, "maximum time for the drain; 0 skips it")
+	o.flags.DurationVar(&r.backlogTime, "backlog", 3*time.Minute, "time for which the cloud is unreachable")
+	o.flags.DurationVar(&r.drainTime, "drain", 2*time.Minute, "maximum time for the drain; 0 skips it")
 	o.flags.IntVar(&r.publishers, "publishers", 64, "publishers, each with one message in flight")
 	o.flags.Int64Var(&o.cgroup, "cgroup", 192<<20, "limit of the broker's memory and page cache in `bytes`; 0 for none")
 	o.flags.StringVar(&r.cloud.url, "cloud", "", "service `URL` of a running Pulsar")
@@ -381,7 +381,7 @@ func (s *site) countWrites(result *report.Sensor) error {
 // restart times the first acknowledgement after a kill with a large backlog.
 func restart(args []string) error {
 	o := newSiteOptions("restart", 1024)
-	gigabytes := o.flags.Float64("gb", 2, "total payload of the backlog in GB")
+	gigabytes := o.flags.Float64("gb", 1, "total payload of the backlog in GB")
 	reps := o.flags.Int("reps", 3, "kills")
 	loadTime := o.flags.Duration("load", 5*time.Second, "time for which clients publish before each kill")
 	publishers := o.flags.Int("publishers", 64, "publishers before each kill, each with one message in flight")

@@ -40,7 +40,7 @@ func (s *costSite) measureDelays() {
 	time.Sleep(settleTime)
 
 	// The pause makes each report begin like the first after a long time.
-	s.record("delay-six", medianMilliseconds(15, 500*time.Millisecond, func() time.Duration {
+	s.record("delay-six", medianMilliseconds(9, 500*time.Millisecond, func() time.Duration {
 		time.Sleep(2 * time.Second)
 
 		began := time.Now()
