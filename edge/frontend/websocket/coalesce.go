@@ -10,7 +10,7 @@ import (
 )
 
 // coalescer lies between the WebSocket library and the socket. The library writes each message by itself, but one sync
-// makes hundreds of answers due. While more is set, their frames are gathered and leave with the next write.
+// or read makes many messages due. While more is set, their frames are gathered and leave with the next write.
 type coalescer struct {
 	more atomic.Bool // another message follows the current one at once
 

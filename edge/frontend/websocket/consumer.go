@@ -1,10 +1,11 @@
 package websocket
 
 import (
-	"encoding/json"
+	"cmp"
 	"errors"
 	"math"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/coder/websocket"
@@ -21,6 +22,8 @@ const (
 	holdInterval = 500 * time.Millisecond
 	// partitionInterval is how often a consumer looks for new partitions.
 	partitionInterval = 30 * time.Second
+	// maxBurst is the most messages that are sent before the event loop looks for commands again.
+	maxBurst = 32
 )
 
 // consumer serves /ws/v2/consumer and /ws/v2/reader. A reader is a consumer on a non-durable
@@ -81,7 +84,7 @@ func (co *consumer) readMessage() error {
 	}
 
 	var cmd command
-	if err := json.Unmarshal(text, &cmd); err != nil {
+	if err := unmarshal(text, &cmd); err != nil {
 		return closef(websocket.StatusInvalidFramePayloadData, "%s", rest.Reason(rest.InvalidBody(err)))
 	}
 
@@ -118,7 +121,7 @@ func (co *consumer) run() error {
 			return err
 		}
 
-		if err := co.advance(); err != nil {
+		if err := co.advance(anyEntry); err != nil {
 			return err
 		}
 
@@ -138,7 +141,7 @@ func (co *consumer) run() error {
 		select {
 		case <-co.inbox.ready:
 		case <-sendable:
-			err = co.sendMessage()
+			err = co.sendMessages()
 		case cmd := <-co.commands:
 			err = co.handle(cmd)
 		case <-co.unacked.timer.C:
@@ -176,12 +179,13 @@ func (co *consumer) credit() int {
 	return credit
 }
 
-// advance moves current to the next message that has to be sent, or sets it to nil.
-func (co *consumer) advance() error {
+// advance moves current to the next message that has to be sent, or sets it to nil. It stops before an entry that
+// mayOpen refuses.
+func (co *consumer) advance(mayOpen func(entry []byte) bool) error {
 	for {
 		if co.current == nil {
 			d, ok := co.inbox.peek()
-			if !ok {
+			if !ok || !mayOpen(d.Entry.Data) {
 				return nil
 			}
 
@@ -203,6 +207,14 @@ func (co *consumer) advance() error {
 			return nil
 		}
 	}
+}
+
+func anyEntry([]byte) bool { return true }
+
+// opensAtOnce reports whether unpack does not wait for memory.
+func opensAtOnce(entry []byte) bool {
+	var m wire.Message
+	return m.ParseStored(entry) == nil && m.Compression == pulsarpb.CompressionType_NONE
 }
 
 // wasSent reports whether the client has a message already. The core delivers an entry again after
@@ -282,18 +294,53 @@ func (co *consumer) returnEntries() {
 	}
 }
 
-// sendMessage sends the current message to the client, or to the dead letter topic.
-func (co *consumer) sendMessage() error {
-	e := co.current
-	out := &co.conn.out
-	id := e.id()
-	defer co.nextMessage()
-
-	if co.maxRedeliveries > 0 && int64(e.Redelivered) > int64(co.maxRedeliveries) {
-		co.deadLetter(e)
+// sendMessages sends the current message to the client, or to the dead letter topic. Small messages share the writes
+// to the socket with those that can follow them at once.
+func (co *consumer) sendMessages() error {
+	if co.isDeadLetter(co.current) {
+		co.deadLetter(co.current)
+		co.nextMessage()
 		return nil
 	}
 
+	out := &co.conn.out
+	defer co.conn.writes.more.Store(false)
+
+	for sent := 1; ; sent++ {
+		co.conn.writes.more.Store(false) // the fragments of a large message are not gathered
+		co.beginMessage()
+		if sent == maxBurst || !out.isSmall() || !co.mayContinue() {
+			err := out.end()
+			co.nextMessage()
+			return err
+		}
+
+		// Once a message is gathered, another one must be written, so that one is chosen first.
+		co.nextMessage()
+		unreadable := co.advance(opensAtOnce)
+		more := unreadable == nil && co.current != nil && !co.isDeadLetter(co.current)
+		co.conn.writes.more.Store(more)
+		if err := out.end(); err != nil || !more {
+			return cmp.Or(err, unreadable)
+		}
+	}
+}
+
+// mayContinue reports whether a message is queued after the current one, and the client can take it.
+func (co *consumer) mayContinue() bool {
+	e := co.current
+	isLastOfEntry := e.messages.Message.Index+1 >= int(e.Entry.Meta.Messages)
+	return (!isLastOfEntry || co.inbox.queuedMessages() > e.Unacked()) && co.credit() > 0
+}
+
+func (co *consumer) isDeadLetter(e *openEntry) bool {
+	return co.maxRedeliveries > 0 && int64(e.Redelivered) > int64(co.maxRedeliveries)
+}
+
+// beginMessage records the current message as sent, and writes it to the output, which the caller must end.
+func (co *consumer) beginMessage() {
+	e := co.current
+	id := e.id()
 	switch {
 	case co.onlyCounts():
 		co.last[id.partition] = id
@@ -306,9 +353,7 @@ func (co *consumer) sendMessage() error {
 
 	co.permits = max(co.permits-1, 0)
 	co.conn.listed.CountOut(1)
-	writeMessage(out, id, &e.Delivery, &e.messages.Message)
-
-	return out.end()
+	writeMessage(&co.conn.out, id, &e.Delivery, &e.messages.Message)
 }
 
 // handle executes a command of the client.
@@ -316,7 +361,8 @@ func (co *consumer) handle(cmd command) error {
 	switch {
 	case cmd.Type == "isEndOfTopic":
 		end := !slices.ContainsFunc(co.sources, func(s *source) bool { return !s.ended.Load() })
-		return co.conn.out.send(map[string]bool{"endOfTopic": end})
+		co.conn.out.writeText(`{"endOfTopic":` + strconv.FormatBool(end) + "}")
+		return co.conn.out.end()
 	case co.isReader(), co.onlyCounts() && cmd.Type != "unsubscribe" && cmd.Type != "permit":
 		co.unanswered = max(co.unanswered-1, 0)
 		return nil

@@ -247,6 +247,33 @@ func TestUnreadableEntryClosesConnectionAndStaysInBacklog(t *testing.T) {
 	}
 }
 
+// A message whose write is shared with the next one must arrive, whatever happens to the next one.
+func TestBacklogOfMixedEntriesArrivesWhole(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		first := s.consumer("")
+		first.ws.Close(websocket.StatusNormalClosure, "")
+		synctest.Wait()
+
+		want := append(numbers(100), strings.Repeat("m", 3000), "a", strings.Repeat("l", 40_000), "b")
+		producer := s.producer("")
+		producer.publish(want...)
+		s.publishBatch("c", "d", "e")
+		producer.publish("f", "g")
+		s.publishEntry(admintest.Entry(t, []byte("x"), func(m *pulsarpb.MessageMetadata) {
+			m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte{1}}}
+		}))
+
+		c := s.consumer("")
+		for _, payload := range append(want, "c", "d", "e", "f", "g") {
+			if got := c.next().Payload; string(got) != payload {
+				t.Fatalf("got %.40q, want %.40q", got, payload)
+			}
+		}
+
+		c.expectClose(websocket.StatusUnsupportedData)
+	})
+}
+
 // needReadMemory waits until all read memory is free, which must take at most five seconds.
 func needReadMemory(s *site) {
 	s.t.Helper()

@@ -120,6 +120,13 @@ func (in *inbox) setCredit(credit int, sources []*source) {
 	}
 }
 
+func (in *inbox) queuedMessages() int {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+
+	return in.messages
+}
+
 // peek returns the oldest delivery. It stays queued until pop.
 func (in *inbox) peek() (delivery, bool) {
 	q, ok := in.queue.Peek()

@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
+	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
@@ -28,24 +28,26 @@ type messageID struct {
 	size      int32 // the number of messages in the batch; 0 if the entry is not a batch
 }
 
-// String encodes id with the same fields as the Java client's MessageId.toByteArray.
-func (id messageID) String() string {
-	m := &pulsarpb.MessageIdData{
-		LedgerId:  new(uint64(id.position.Ledger)),
-		EntryId:   new(uint64(id.position.Entry)),
-		BatchSize: &id.size,
+// appendTo appends id as a MessageIdData, with the same fields as the Java client's MessageId.toByteArray.
+func (id messageID) appendTo(data []byte) []byte {
+	add := func(field protowire.Number, value int64) {
+		data = protowire.AppendVarint(protowire.AppendTag(data, field, protowire.VarintType), uint64(value))
 	}
+
+	// The numbers are those of the fields in PulsarApi.proto.
+	add(1, id.position.Ledger)
+	add(2, id.position.Entry)
 	if id.partition >= 0 {
-		m.Partition = &id.partition
+		add(3, int64(id.partition))
 	}
 
 	if id.index >= 0 {
-		m.BatchIndex = &id.index
+		add(4, int64(id.index))
 	}
 
-	data, _ := proto.Marshal(m) // the required fields are set
+	add(6, int64(id.size))
 
-	return base64.StdEncoding.EncodeToString(data)
+	return data
 }
 
 func parseMessageID(s string) (messageID, error) {
@@ -101,6 +103,23 @@ type producerMessage struct {
 	EventTime           *scalar    `json:"eventTime"`
 	DeliverAt           rest.Int   `json:"deliverAt"`
 	DeliverAfterMs      rest.Int   `json:"deliverAfterMs"`
+}
+
+func (m *producerMessage) setString(name, value []byte) bool {
+	switch string(name) {
+	case "payload":
+		m.Payload = new(string(value))
+	case "context":
+		m.Context = new(scalar(value))
+	case "key":
+		m.Key = new(scalar(value))
+	case "eventTime":
+		m.EventTime = new(scalar(value))
+	default:
+		return false
+	}
+
+	return true
 }
 
 // scalar is a string. As in Pulsar, numbers and booleans are converted.
@@ -168,14 +187,32 @@ const (
 
 // producerAck is the answer to a producerMessage.
 type producerAck struct {
-	Result    string  `json:"result"`
-	ErrorMsg  string  `json:"errorMsg,omitempty"`
-	MessageID string  `json:"messageId,omitempty"`
-	Context   *scalar `json:"context,omitempty"`
+	Result    string
+	ErrorMsg  string
+	MessageID messageID // valid if Result is resultOK
+	Context   *scalar
+}
 
-	// Pulsar always sends these as 0.
-	ErrorCode     int `json:"errorCode"`
-	SchemaVersion int `json:"schemaVersion"`
+func writeAck(out *output, a *producerAck) {
+	out.writeText(`{"result":`)
+	out.writeString([]byte(a.Result))
+	if a.ErrorMsg != "" {
+		out.writeText(`,"errorMsg":`)
+		out.writeString([]byte(a.ErrorMsg))
+	}
+
+	if a.Result == resultOK {
+		var scratch [64]byte
+		out.writeText(`,"messageId":`)
+		out.writeBase64(a.MessageID.appendTo(scratch[:0]))
+	}
+
+	if a.Context != nil {
+		out.writeText(`,"context":`)
+		out.writeString([]byte(*a.Context))
+	}
+
+	out.writeText(`,"errorCode":0,"schemaVersion":0}`) // Pulsar always sends these as 0
 }
 
 func (a *producerAck) fail(result string, reason any) {
@@ -184,12 +221,12 @@ func (a *producerAck) fail(result string, reason any) {
 }
 
 // parseProducerMessage returns the content of a message and its answer. If the message is invalid,
-// the answer has a result and meta is nil. now is the publish time.
+// the answer has a result and meta is nil. now is the publish time. It overwrites text.
 func parseProducerMessage(
 	text []byte, now time.Time,
 ) (meta *pulsarpb.MessageMetadata, payload []byte, ack producerAck) {
 	var m producerMessage
-	err := json.Unmarshal(text, &m)
+	err := unmarshal(text, &m)
 	if err == nil && m.Context != nil && len(*m.Context) > maxContext {
 		err = fmt.Errorf("context is longer than %d bytes", maxContext)
 	}
@@ -249,53 +286,52 @@ type command struct {
 	PermitMessages *rest.Int `json:"permitMessages"`
 }
 
+func (c *command) setString(name, value []byte) bool {
+	switch string(name) {
+	case "type":
+		c.Type = string(value)
+	case "messageId":
+		c.MessageID = string(value)
+	default:
+		return false
+	}
+
+	return true
+}
+
 // writeMessage encodes a message for a consumer. It writes piecewise, because the JSON form can be
-// six times as large as the message. It ignores write errors.
-func writeMessage(w io.Writer, id messageID, d *edge.Delivery, m *wire.SingleMessage) {
-	fmt.Fprintf(w, `{"messageId":"%s","payload":"`, id)
-	enc := base64.NewEncoder(base64.StdEncoding, w)
-	_, _ = enc.Write(m.Payload)
-	_ = enc.Close()
-	fmt.Fprint(w, `","properties":{`)
+// six times as large as the message.
+func writeMessage(out *output, id messageID, d *edge.Delivery, m *wire.SingleMessage) {
+	var scratch [64]byte
+	out.writeText(`{"messageId":`)
+	out.writeBase64(id.appendTo(scratch[:0]))
+	out.writeText(`,"payload":`)
+	out.writeBase64(m.Payload)
+	out.writeText(`,"properties":{`)
 
 	for i, p := range m.Properties {
 		if i > 0 {
-			fmt.Fprint(w, ",")
+			out.writeText(",")
 		}
 
-		writeString(w, p.Key)
-		fmt.Fprint(w, ":")
-		writeString(w, p.Value)
+		out.writeString(p.Key)
+		out.writeText(":")
+		out.writeString(p.Value)
 	}
 
-	fmt.Fprintf(w, `},"publishTime":"%s","redeliveryCount":%d`,
-		rest.FormatMillis(d.Entry.Meta.PublishTime), d.Redelivered)
+	out.writeText(`},"publishTime":`)
+	out.writeString([]byte(rest.FormatMillis(d.Entry.Meta.PublishTime)))
+	out.writeText(`,"redeliveryCount":`)
+	out.write(strconv.AppendInt(scratch[:0], int64(d.Redelivered), 10))
 	if m.EventTime != 0 {
-		fmt.Fprintf(w, `,"eventTime":"%s"`, rest.FormatMillis(m.EventTime))
+		out.writeText(`,"eventTime":`)
+		out.writeString([]byte(rest.FormatMillis(m.EventTime)))
 	}
 
 	if m.HasKey {
-		fmt.Fprint(w, `,"key":`)
-		writeString(w, m.Key)
+		out.writeText(`,"key":`)
+		out.writeString(m.Key)
 	}
 
-	fmt.Fprint(w, "}")
-}
-
-// writeString writes s as a JSON string.
-func writeString(w io.Writer, s []byte) {
-	fmt.Fprint(w, `"`)
-
-	for len(s) > 0 {
-		n := min(len(s), smallText)
-		for n < len(s) && n < smallText+utf8.UTFMax && !utf8.RuneStart(s[n]) {
-			n++
-		}
-
-		quoted, _ := rest.Marshal(string(s[:n])) // a string is always encodable
-		_, _ = w.Write(quoted[1 : len(quoted)-1])
-		s = s[n:]
-	}
-
-	fmt.Fprint(w, `"`)
+	out.writeText("}")
 }

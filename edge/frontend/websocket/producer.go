@@ -250,7 +250,7 @@ func (p *producer) answer() error {
 		}
 
 		s.ack.Result = resultOK
-		s.ack.MessageID = id.String()
+		s.ack.MessageID = id
 	}
 
 	if s.ack.Result != resultOK {
@@ -259,7 +259,9 @@ func (p *producer) answer() error {
 		p.conn.listed.Refuse(clients.ReasonFor(s.err), p.conn.topic.String(), "message refused: "+s.ack.ErrorMsg)
 	}
 
-	return p.conn.out.send(&s.ack)
+	writeAck(&p.conn.out, &s.ack)
+
+	return p.conn.out.end()
 }
 
 // sendErrorText describes why the core refused a message. The details of a violated policy are

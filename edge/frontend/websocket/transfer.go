@@ -1,6 +1,7 @@
 package websocket
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,7 +11,6 @@ import (
 
 	"github.com/coder/websocket"
 
-	"wayside/edge/admin/rest"
 	"wayside/edge/memory"
 )
 
@@ -52,7 +52,8 @@ type input struct {
 	conn     *conn
 	watchdog watchdog
 	transfer *memory.Transfer
-	message  io.Reader // the current one
+	message  io.Reader    // the current one
+	small    bytes.Buffer // the result of readSmall
 }
 
 // next waits for the start of a message of at most limit bytes.
@@ -91,10 +92,11 @@ func (in *input) Read(p []byte) (int, error) {
 	return in.message.Read(p)
 }
 
-// readSmall reads the message from next(smallText), which needs no lease.
+// readSmall reads the message from next(smallText), which needs no lease. The next call overwrites the result.
 func (in *input) readSmall() ([]byte, error) {
-	text, err := io.ReadAll(in)
-	return text, checkText(text, err)
+	in.small.Reset()
+	_, err := in.small.ReadFrom(in)
+	return in.small.Bytes(), checkText(in.small.Bytes(), err)
 }
 
 // receive reads the message from next(maxText), and returns it with a lease of publish memory that also
@@ -142,8 +144,8 @@ type output struct {
 	err       error               // the first write error
 }
 
-// Write appends p to the current message. After an error it does nothing, and end reports the error.
-func (out *output) Write(p []byte) (int, error) {
+// write appends p to the current message. After an error it does nothing, and end reports the error.
+func (out *output) write(p []byte) {
 	if out.borrowed == nil && len(out.buf)+len(p) > smallText {
 		if out.borrowed, _ = out.conn.srv.fragmentBuffers.Get().(*[fragmentSize]byte); out.borrowed == nil {
 			out.borrowed = new([fragmentSize]byte)
@@ -161,9 +163,10 @@ func (out *output) Write(p []byte) (int, error) {
 		out.buf = append(out.buf, rest[:n]...)
 		rest = rest[n:]
 	}
-
-	return len(p), nil
 }
+
+// isSmall reports whether the current message has at most smallText bytes. None of it has then been sent.
+func (out *output) isSmall() bool { return out.borrowed == nil }
 
 func (out *output) flush() {
 	out.watchdog.start()
@@ -206,16 +209,4 @@ func (out *output) end() error {
 	}
 
 	return out.err
-}
-
-// send writes v as a JSON message.
-func (out *output) send(v any) error {
-	text, err := rest.Marshal(v)
-	if err != nil {
-		return err
-	}
-
-	_, _ = out.Write(text)
-
-	return out.end()
 }
