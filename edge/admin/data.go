@@ -31,26 +31,28 @@ func (s *Server) admitData(w http.ResponseWriter, r *http.Request) error {
 		c.Watch(rest.Identity(r), rest.Credentials(r))
 	}
 
-	w.Header().Set("Connection", "close")
-	if err := s.chargeConn(c, connBytes(r)); err != nil {
+	if err := s.chargeConn(c, r); err != nil {
+		w.Header().Set("Connection", "close")
 		return rest.Errorf(http.StatusServiceUnavailable,
 			"No memory is left for another connection: retry, or raise limits.memory")
 	}
 
 	if s.listener.Admitted() <= maxKeptAlive {
 		w.Header().Del("Connection")
+	} else {
+		w.Header().Set("Connection", "close")
 	}
 
 	return nil
 }
 
-// chargeConn charges n bytes for c, unless it has a charge already.
-func (s *Server) chargeConn(c *httpConn, n int64) (err error) {
+// chargeConn charges the memory of c, which has carried r, unless it has a charge already.
+func (s *Server) chargeConn(c *httpConn, r *http.Request) (err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	if c.charge.Bytes() == 0 {
-		c.charge, err = s.opts.Broker.Reserve(c.Client(), n, "an HTTP connection")
+		c.charge, err = s.opts.Broker.Reserve(c.Client(), connBytes(r), "an HTTP connection")
 	}
 
 	return err

@@ -31,14 +31,24 @@ type Client struct {
 // smaller holders need. It runs on the goroutine of another client, which may hold any lock, so it
 // must neither block nor take a lock of a front end. It may run concurrently with Close.
 func (l *Limiter) NewClient(host string, evict func(cause error)) *Client {
+	return l.register(&Client{limiter: l, host: host, evict: evict}, holderKey{pending: true})
+}
+
+// NewClientAs is like NewClient followed by SetRole, for a client that has authenticated already.
+func (l *Limiter) NewClientAs(role, host string, evict func(cause error)) *Client {
 	c := &Client{limiter: l, host: host, evict: evict}
+	c.owner = &Owner{role: role, host: host, client: c}
+	return l.register(c, holderKey{name: role})
+}
+
+func (l *Limiter) register(c *Client, role holderKey) *Client {
 	c.node.client = c
 	t := &l.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	t.clients++
-	c.node.attach(t.root.child(holderKey{pending: true}).child(holderKey{name: host}))
+	c.node.attach(t.root.child(role).child(holderKey{name: c.host}))
 
 	return c
 }

@@ -18,13 +18,13 @@ var errUnauthenticated = Errorf(http.StatusUnauthorized, "Authentication require
 // authentication is disabled.
 func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
 
-// authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
+// authenticate identifies the client of r within Config.Timeout. The identity's Method is "" for the anonymous role.
 func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 	if IsLocal(r) {
 		return localIdentity, nil
 	}
 
-	ctx, cancel := context.WithCancel(r.Context())
+	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 	defer cancel()
 
 	if rt.cfg.Stopping != nil {

@@ -93,10 +93,7 @@ func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission
 		return r, err
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
-	defer cancel()
-
-	identity, err := rt.authorize(r.WithContext(ctx), p)
+	identity, err := rt.authorize(r, p)
 	r = r.WithContext(context.WithValue(OnBehalfOf(r.Context(), r, identity.Role), identityKey{}, identity))
 	if err == nil && rt.cfg.AdmitData != nil {
 		err = rt.cfg.AdmitData(w, r)

@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 	"maps"
 	"slices"
 	"strings"
@@ -32,6 +33,7 @@ type passwordCache struct {
 	users    map[string]string            // user -> hash
 	hashes   []string                     // the values of users, sorted
 	key      []byte                       // HMAC key; regenerated when the file changes
+	mac      hash.Hash                    // the HMAC with key
 	accepted map[string][sha256.Size]byte // user -> HMAC
 
 	fingerprints map[string][sha256.Size]byte // user -> SHA-256 of its hash
@@ -67,17 +69,16 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (edge
 // verifyAgainst returns the user of basic credentials. data is the password file. After a success, the restrictions are
 // at least as new as the password.
 func (p *Provider) verifyAgainst(ctx context.Context, c edge.Credentials, data []byte) (string, error) {
-	credentials := string(c.Data)
-	user, password, ok := strings.Cut(credentials, ":")
+	user, password, ok := strings.Cut(string(c.Data), ":")
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes",
 			maxPassword)
 	}
 
-	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
-	// The hash is part of the key, so that a new password lifts the limit.
+	hash, exists, digest, accepted := p.passwords.find(data, user, c.Data)
+	// The hash is part of the key, so that a new password lifts the limit. Only the user can contain a line break.
 	try := attempt{
-		sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Host, user, hash)),
+		sha256.Sum256([]byte(c.Host + "\n" + user + "\n" + hash)),
 		binary.BigEndian.Uint64(digest[:]), exists, accepted,
 	}
 	if !c.Recheck {
@@ -125,7 +126,7 @@ func (p *Provider) checkPassword(user, password string) error {
 		return err
 	}
 
-	hash, exists, digest, accepted := p.passwords.find(data, user, user+":"+password)
+	hash, exists, digest, accepted := p.passwords.find(data, user, []byte(user+":"+password))
 	switch matched := accepted || matches(hash, password); {
 	case !exists:
 		return errUnknownUser
@@ -143,15 +144,15 @@ func (p *Provider) checkPassword(user, password string) error {
 // For a user that does not exist it returns the hash of another, always the same one, so that
 // the time of the check does not reveal which users exist.
 func (c *passwordCache) find(
-	data []byte, user, credentials string,
+	data []byte, user string, credentials []byte,
 ) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	c.loadLocked(data)
-	mac := hmac.New(sha256.New, c.key)
-	mac.Write([]byte(credentials))
-	mac.Sum(digest[:0])
+	c.mac.Reset()
+	c.mac.Write(credentials)
+	c.mac.Sum(digest[:0])
 	accepted = c.accepted[user] == digest
 	hash, exists = c.users[user]
 	if !exists && len(c.hashes) > 0 {
@@ -189,6 +190,7 @@ func (c *passwordCache) loadLocked(data []byte) {
 	c.hashes = slices.Sorted(maps.Values(c.users))
 	c.key = make([]byte, sha256.Size)
 	rand.Read(c.key)
+	c.mac = hmac.New(sha256.New, c.key)
 }
 
 func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]byte) {

@@ -50,10 +50,8 @@ func (b *bodyReader) read(
 	defer u.cancel(nil)
 
 	host, _ := rest.SplitHostPort(r.RemoteAddr)
-	client := b.memory.NewClient(host, u.abort)
+	client := b.memory.NewClientAs(rest.Role(r.Request), host, u.abort)
 	defer client.Close()
-
-	client.SetRole(rest.Role(r.Request))
 
 	body := memory.Body{
 		From:     u,
@@ -83,18 +81,25 @@ func (b *bodyReader) read(
 	}
 
 	copy(data, prefix)
-	n := cost(data)
-	ctx, cancel := context.WithTimeout(r.ctx, b.timeout)
-	defer cancel()
-
-	if b.memory.Extend(ctx, memory.PoolPublish, &lease, n) != nil {
+	if b.resize(r.ctx, &lease, cost(data)) != nil {
 		lease.Release()
 		return nil, memory.Lease{}, errBusy
 	}
 
-	lease.ShrinkTo(n)
-
 	return data, lease, nil
+}
+
+// resize makes a lease n bytes large. It fails if the memory does not become free in time.
+func (b *bodyReader) resize(ctx context.Context, lease *memory.Lease, n int64) error {
+	if n <= lease.Bytes() {
+		lease.ShrinkTo(n)
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, b.timeout)
+	defer cancel()
+
+	return b.memory.Extend(ctx, memory.PoolPublish, lease, n)
 }
 
 var errBusy = rest.Errorf(http.StatusServiceUnavailable,
