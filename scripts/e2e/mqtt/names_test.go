@@ -165,6 +165,17 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 	want(t, "the number of messages in the cloud", len(got), len(expected))
 }
 
+func TestBuiltRouteWithFromSendsWhatTheFilterBeforeItHasLeft(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, routesToOut("tele/#"))
+	s.run("uplink", "pause")
+	s.publish(text("stat/a", "1", 1), text("tele/a", "2", 1))
+	s.edit("routes: [{from: mqtt, to: out}]")
+	s.publish(text("stat/a", "3", 1))
+	s.run("uplink", "resume")
+	want(t, "the cloud's messages", s.arrived("out"), "[tele/a=2 stat/a=1 stat/a=3]")
+}
+
 func routesToOut(filters ...string) string {
 	config := "routes:"
 	for _, f := range filters {
