@@ -91,9 +91,10 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 }
 
 // TryCredentials connects to the cloud with the current content of the credential files, and looks up the cloud topics
-// that work now. It returns why either side has refused the other or the cloud has refused such a topic, or "". The
-// error says why that is unknown. It blocks, and affects no other connection.
-func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error) {
+// that work now. If none does and the content is new, the cloud must accept one of the others. It returns why either
+// side has refused the other or the cloud has refused such a topic, or "". The error says why that is unknown. It
+// blocks, and affects no other connection.
+func (u *Uplink) TryCredentials(ctx context.Context, isNew bool) (refusal string, err error) {
 	if reason := u.link.BlockedReason(); reason != "" {
 		return "", errors.New(reason)
 	}
@@ -102,7 +103,7 @@ func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error)
 		return "", errors.New("forwarding is " + pausedReason)
 	}
 
-	topics := u.topicsToTry()
+	topics, others := u.topicsToTry()
 	refusal, err = u.pool.TryCredentials(ctx, topics)
 	if refusal != "" {
 		u.refusedTest.Store(&topics)
@@ -110,16 +111,35 @@ func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error)
 		u.refusedTest.Store(nil)
 	}
 
+	if isLoginOnly := len(topics) == 0 && refusal == "" && err == nil; isLoginOnly && isNew {
+		return u.tryAnyTopic(ctx, others)
+	}
+
 	return refusal, err
 }
 
-// topicsToTry returns the configured cloud topics that work now. A topic that has never worked says nothing about new
-// credentials. The topics of a refused test count too, because those credentials may have stopped them since.
-func (u *Uplink) topicsToTry() (topics []string) {
+// tryAnyTopic is like TryCredentials, but returns a refusal only if the cloud refuses all of the topics.
+func (u *Uplink) tryAnyTopic(ctx context.Context, topics []string) (refusal string, err error) {
+	for _, topic := range topics {
+		refusal, err = u.pool.TryCredentials(ctx, []string{topic})
+		if refusal == "" {
+			break
+		}
+	}
+
+	return refusal, err
+}
+
+// topicsToTry returns the configured cloud topics that work now, and the others. A single topic that has never worked
+// says nothing about new credentials. The topics of a refused test count as working, because those credentials may
+// have stopped them since.
+func (u *Uplink) topicsToTry() (topics, others []string) {
 	refused := u.refusedTest.Load()
 	add := func(topic string, works bool) {
 		if works || (refused != nil && slices.Contains(*refused, topic)) {
 			topics = append(topics, topic)
+		} else {
+			others = append(others, topic)
 		}
 	}
 
@@ -136,8 +156,9 @@ func (u *Uplink) topicsToTry() (topics []string) {
 	}
 
 	slices.Sort(topics)
+	slices.Sort(others)
 
-	return slices.Compact(topics)
+	return slices.Compact(topics), slices.Compact(others)
 }
 
 // HasWorkingConnections reports whether the uplink or a downlink has reached the cloud at its latest attempt.

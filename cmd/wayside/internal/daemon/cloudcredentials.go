@@ -23,7 +23,7 @@ const (
 
 // credentialUser is the part of uplink.Uplink that cloudCredentials uses.
 type credentialUser interface {
-	TryCredentials(context.Context) (refusal string, err error)
+	TryCredentials(ctx context.Context, isNew bool) (refusal string, err error)
 	RenewCredentials()
 	HasWorkingConnections() bool
 }
@@ -124,9 +124,9 @@ func (c *cloudCredentials) try(ctx context.Context, retryAfter time.Duration) {
 		return
 	}
 
-	refusal, err := c.uplink.TryCredentials(ctx)
 	isNew := changed || c.untested.Load() != nil // no connection has been moved to this content
 	wasRefused := c.refusal.Load() != nil
+	refusal, err := c.uplink.TryCredentials(ctx, isNew || wasRefused)
 	c.triedAt = time.Now()
 	c.accepted = err == nil && refusal == ""
 

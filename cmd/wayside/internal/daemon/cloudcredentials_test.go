@@ -31,7 +31,7 @@ func (s *slowCloud) change(do func()) {
 	do()
 }
 
-func (s *slowCloud) TryCredentials(ctx context.Context) (refusal string, err error) {
+func (s *slowCloud) TryCredentials(ctx context.Context, _ bool) (refusal string, err error) {
 	var isFast bool
 	s.change(func() {
 		isFast = s.isFast

@@ -168,6 +168,40 @@ func TestReloadRefusesATokenThatCannotUseTheWorkingTopics(t *testing.T) {
 	}
 }
 
+func TestReloadRefusesATokenWithoutPermissionsWhileNoTopicWorks(t *testing.T) {
+	t.Parallel()
+
+	for name, setting := range map[string]string{
+		"route":    "uplink.routes=[{from: a, to: plant/line/t}, {from: b, to: no/such/topic}]",
+		"downlink": "uplink.downlinks=[{from: plant/line/t, to: commands}]",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cloud := serveWithAuth(t)
+			cloud.request("root", `POST /admin/v2/namespaces/plant/line/permissions/producer ["produce","consume"]`)
+			dir := t.TempDir()
+			install := func(role string) string {
+				return writeInto(t, dir, "token", tokenFor(t, testSecret, role, time.Now().AddDate(1, 0, 0)))
+			}
+			token := install("revoked")
+			b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.auth.token_file="+token, setting)...)
+			run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+			cmdtest.Eventually(t, "the cloud refuses the topic", func() bool {
+				return strings.Contains(run(t, "", "status", "--json", "--admin", b.admin).stdout, "uplink_refused")
+			})
+
+			install("other") // It can log in, but has no permission.
+
+			for range 2 {
+				run(t, "", "reload", "--admin", b.admin).want(t, exit.Failure, "reloaded", "plant/line/t is refused")
+			}
+
+			install("producer")
+			run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "the cloud accepts the new content", "")
+		})
+	}
+}
+
 func TestRefusedTokenStaysRefusedAfterTheConnectionsHaveEnded(t *testing.T) {
 	t.Parallel()
 	cloud := serveWithAuth(t)
