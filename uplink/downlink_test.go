@@ -615,27 +615,26 @@ func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
 	options.OperationTimeout = 500 * time.Millisecond
 	fx.restart(options)
 	fx.downlinkStatus(received(1))
-	fx.wantUnknownPositions(2) // the reader, and the former subscription
-
-	for _, cmd := range next.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
-		if cmd.GetSubscribe().GetSubscription() == "former" {
-			t.Error("the former subscription was created in the other cluster")
-		}
-	}
+	fx.wantUnknownPositions(1) // the reader
 }
 
 func (fx *fixture) wantUnknownPositions(want int64) {
 	fx.t.Helper()
+	fx.wantIncidents("downlink_position_unknown", want)
+}
+
+func (fx *fixture) wantIncidents(code string, want int64) {
+	fx.t.Helper()
 	status := fx.up.Status()
 	var got int64
 	for _, p := range status.Problems() {
-		if p.Code == "downlink_position_unknown" {
+		if p.Code == code {
 			got += p.Count
 		}
 	}
 
 	if got != want {
-		fx.t.Errorf("health reports %d unknown positions, want %d", got, want)
+		fx.t.Errorf("health counts %d for %s, want %d", got, code, want)
 	}
 }
 

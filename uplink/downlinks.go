@@ -106,6 +106,7 @@ func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
 	sum.WithoutSchema += status.WithoutSchema
 	sum.IncompleteReplays += status.IncompleteReplays
 	sum.UnknownPositions += status.UnknownPositions
+	sum.LongOutages += status.LongOutages
 }
 
 // SetDownlinks replaces Options.Downlinks while running. If any is invalid, it returns all errors and changes nothing.

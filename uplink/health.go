@@ -74,6 +74,10 @@ func changedFields(alteredBy [api.NumAlterations]int64) (n int64) {
 // filter](docs/guides/commands.md#messages-that-a-downlink-cannot-store). Only `info` once that downlink has accepted
 // a command, and for a command with an invalid MQTT property.
 
+// Health code commands_deleted (Losses, warning): A downlink was disconnected for more than 7 days, and the cloud [may
+// have deleted commands](docs/guides/commands.md#commands-that-the-cloud-deletes). The log says when those were sent.
+// Send the commands again that are still needed.
+
 // Health code downlink_position_unknown (Incidents, warning): After an
 // [edit](docs/operations/changing-settings.md#downlinks) or a restore, a downlink could not find out where to
 // continue. Commands may have been repeated, or may wait in its former subscription. The log says which.
@@ -152,6 +156,8 @@ func (s *Status) Problems() edge.Problems {
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	problems.AddIncident("downlink_position_unknown", edge.SeverityWarning, down.UnknownPositions, "downlink position",
 		"not found after an edit or a restore, so commands can be repeated or be left in the cloud; the log says which")
+	problems.AddLoss("commands_deleted", edge.SeverityWarning, down.LongOutages, "downlink outage",
+		"of more than 7 days, in which the cloud may have deleted commands; the log says which to send again")
 	problems.AddLoss("mqtt_not_stored/restore", edge.SeverityWarning, down.IncompleteReplays, "cloud topic",
 		"not read again in full after the restore, so retained commands can be stale; send the current ones again")
 

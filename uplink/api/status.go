@@ -168,6 +168,9 @@ type DownlinkStatus struct {
 	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Times that the cloud topic could not be read again in full after a restore."`
 	// UnknownPositions counts the events after which commands can be repeated, or be left in a former subscription.
 	UnknownPositions int64 `json:"unknownPositions,omitempty" metric:"wayside_downlink_unknown_positions_total" help:"Times that a downlink could not find out where to continue after an edit or a restore."`
+	// LongOutages counts the outages that have outlasted the lifetime of a command, and in which the cloud has moved
+	// the subscription.
+	LongOutages int64 `json:"longOutages,omitempty" metric:"wayside_downlink_long_outages_total" help:"Outages of more than 7 days in which the cloud may have deleted commands."`
 }
 
 // RouteStatus describes one configured route, or all MQTT routes that share a queue.

@@ -123,7 +123,7 @@ func TestCloudRestoreWithoutTheSubscriptionWarnsOfRepeats(t *testing.T) {
 	s.awaitReport("downlink_position_unknown")
 }
 
-func TestCloudUnderAnotherURLAndSubscriptionWarnsOfWaitingCommands(t *testing.T) {
+func TestCloudUnderAnotherURLAndSubscriptionDeliversWaitingCommands(t *testing.T) {
 	t.Parallel()
 	s := newCommandSite(t)
 	s.Stop()
@@ -132,6 +132,8 @@ func TestCloudUnderAnotherURLAndSubscriptionWarnsOfWaitingCommands(t *testing.T)
 
 	harness.Publish(t, s.producer, "waiting")
 	s.startOnline("uplink.url="+s.cloud.URL+"/", "edge.id=pump-8")
-	s.awaitReport("downlink_position_unknown")
-	s.WaitLog("former subscription", "wayside.pump-7")
+	s.awaitStored(1)
+	if s.reports("downlink_position_unknown") {
+		t.Error("health warns although the downlink has taken over the backlog")
+	}
 }

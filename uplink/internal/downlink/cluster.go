@@ -81,7 +81,7 @@ func (s *subscription) sampleStart(c *consumer, d *route.DownlinkRule) error {
 	return err
 }
 
-// identifyCluster sets s.cluster. It removes the subscription and the positions of another cluster from last.
+// identifyCluster sets s.cluster. It removes the positions of another cluster from last.
 func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened) (err error) {
 	known := last.Cluster
 	isSame := known.URL == s.cfg.URL // verifyStore checks that once the subscription is open
@@ -102,13 +102,8 @@ func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened
 			"unacknowledged messages may be stored twice", "from", d.Source.String())
 	}
 
-	if last.Subscription != "" && last.Subscription != d.Subscription {
-		s.warnOfPosition(
-			"uplink.url may name another cluster, so a downlink leaves the messages of its former subscription",
-			"from", d.Source.String(), "former", last.Subscription)
-	}
-
-	last.Subscription = "" // looking at its backlog would create it
+	s.isUnrecognized = true
+	s.formerPositions = last.Positions
 	s.beginCluster(last)
 
 	return nil

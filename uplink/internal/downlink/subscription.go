@@ -27,6 +27,13 @@ type subscription struct {
 	frames     chan frame
 	cluster    route.Cluster
 
+	// isUnrecognized means that uplink.url has changed, and may name another cluster. formerPositions are then the
+	// saved positions, which do not apply.
+	isUnrecognized  bool
+	formerPositions map[string]edge.Position
+
+	outage *outage // nil unless the cloud has moved the subscription since the last one was open
+
 	skipsBacklog     bool  // see route.DownlinkRule.SkipsBacklog
 	unknownPositions int64 // see warnOfPosition
 
@@ -154,15 +161,12 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 	}
 
 	if former := last.Subscription; former != "" && former != d.Subscription {
-		mark, end, err := c.peek(former, position)
-		switch {
-		case isRefusal(err):
-			s.cfg.Logger.Warn(
-				"the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
-				"from", c.topic.String(), "former", former, "err", err)
-		case err != nil:
+		mark, hasBacklog, err := s.peekFormer(c, former, position)
+		if err != nil {
 			return err
-		case mark.Less(end):
+		}
+
+		if hasBacklog {
 			position = pulsarpb.CommandSubscribe_Earliest
 			c.done = mark
 		}
@@ -242,16 +246,43 @@ func (c *consumer) subscribe(
 	return cloud.PositionOf(r.GetConsumerMarkDeletePosition()), cloud.PositionOf(r.GetLastMessageId()), err
 }
 
-// peek is like subscribe, but closes the consumer again.
-func (c *consumer) peek(
-	name string, position pulsarpb.CommandSubscribe_InitialPosition,
-) (mark, end edge.Position, err error) {
-	if mark, end, err = c.subscribe(name, position); err == nil {
-		_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
-			pulsarpb.BaseCommand_SUCCESS)
+// peekFormer returns the mark-delete position of the downlink's former subscription, and whether entries follow it.
+// Pulsar creates a subscription that a consumer asks for, so one that may be new is deleted again.
+func (s *subscription) peekFormer(
+	c *consumer, name string, position pulsarpb.CommandSubscribe_InitialPosition,
+) (mark edge.Position, hasBacklog bool, err error) {
+	warn := s.cfg.Logger.Warn
+	if s.isUnrecognized {
+		warn = s.warnOfPosition
+		position = pulsarpb.CommandSubscribe_Latest // a backlog then proves that the subscription has existed
 	}
 
-	return mark, end, err
+	mark, end, err := c.subscribe(name, position)
+	if isRefusal(err) {
+		warn("the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
+			"from", c.topic.String(), "former", name, "err", err)
+
+		return mark, false, nil
+	}
+
+	if err != nil {
+		return mark, false, err
+	}
+
+	hasBacklog = mark.Less(end)
+	isWhereItWasLeft := mark.Entry >= 0 && mark == s.formerPositions[c.topic.String()]
+	if s.isUnrecognized && !hasBacklog && !isWhereItWasLeft {
+		_, err = c.conn.Request(&pulsarpb.CommandUnsubscribe{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
+			pulsarpb.BaseCommand_SUCCESS)
+		if !isRefusal(err) {
+			return mark, false, err
+		}
+	}
+
+	_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
+		pulsarpb.BaseCommand_SUCCESS)
+
+	return mark, hasBacklog, err
 }
 
 // skipTo acknowledges all entries up to p, and waits for the cloud's answer.

@@ -272,6 +272,8 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 func (w *Worker) begin(s *subscription) {
 	if !w.skips {
 		w.planReplays(s)
+		s.findOutage(w.rule, w.lastOpened)
+		w.reportOutage(s)
 		w.savePositions(s)
 
 		return
@@ -315,6 +317,7 @@ func (w *Worker) savePositions(s *subscription) {
 	}
 
 	now.Cluster = s.cluster
+	now.Cluster.Reached = w.cfg.Clock().Truncate(reachedStep).UnixMilli()
 	now.Cluster.Samples = maps.Clone(s.cluster.Samples)
 
 	if w.unsaved || !reflect.DeepEqual(now, w.lastOpened) {
@@ -452,6 +455,7 @@ func (w *Worker) consume(s *subscription) error {
 				}))
 			}
 		case <-save:
+			w.reportOutage(s)
 			w.savePositions(s)
 		case <-resubscribe:
 			return nil

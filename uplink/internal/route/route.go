@@ -305,6 +305,8 @@ type Cluster struct {
 	// Samples describes each partition, by its number from 0. It is nil if the positions were saved by a build that
 	// took no samples.
 	Samples map[int]Samples
+	// Reached is about when the subscription was last open, in Unix milliseconds, or 0 if that is unknown.
+	Reached int64 `json:",omitempty"`
 }
 
 // Samples describes the entries that a downlink has received from one partition.

@@ -163,6 +163,48 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 	cloud.stop()
 }
 
+// serveDownlink starts a gateway with a downlink from the topic commands, and waits until that is connected.
+func serveDownlink(t *testing.T, dir, id, url string) *testBroker {
+	e := serve(t, dir, setFlags("edge.id="+id, "uplink.url="+url, "uplink.downlinks=[{from: commands}]")...)
+	cmdtest.Eventually(t, "the downlink", func() bool {
+		var r api.Status
+		statusSection(t, e, "uplink", &r)
+
+		return r.Downlinks[0].State == api.Connected
+	})
+
+	return e
+}
+
+func TestEditOfTheURLAndTheSubscriptionSkipsNoCommand(t *testing.T) {
+	t.Parallel()
+	cloud := serve(t, t.TempDir())
+	dir := t.TempDir()
+	publish := rawPublisher(t, cloud)
+	serveDownlink(t, dir, "pump-7", cloud.url).stop() // it has no command by which to recognize the cloud
+
+	publish(&pulsarpb.MessageMetadata{}, []byte("waiting"))
+	e := serveDownlink(t, dir, "pump-8", cloud.url+"/")
+	publish(&pulsarpb.MessageMetadata{}, []byte("later"))
+	run(t, "", "consume", "commands", "--url", e.url, "--from", "earliest", "-n", "2").
+		want(t, exit.OK, "waiting\nlater\n", "")
+	status := run(t, "", "status", "--json", "--admin", e.admin).stdout
+	if strings.Contains(status, "position_unknown") {
+		t.Errorf("health warns:\n%s", status)
+	}
+
+	e.stop()
+
+	// Another cluster does not keep the former subscription.
+	other := serve(t, t.TempDir())
+	rawPublisher(t, other)(&pulsarpb.MessageMetadata{}, []byte("early"))
+	serveDownlink(t, dir, "pump-9", other.url)
+	topic := run(t, "", "topics", "stats", "commands", "--admin", other.admin).stdout
+	if !strings.Contains(topic, "wayside.pump-9") || strings.Contains(topic, "wayside.pump-8") {
+		t.Errorf("the other cluster has the wrong subscriptions:\n%s", topic)
+	}
+}
+
 func TestCommandsAreNotCountedAsInputFromSensors(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())

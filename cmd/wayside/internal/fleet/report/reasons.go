@@ -43,6 +43,7 @@ var problemWords = map[string]string{
 	"mqtt_not_stored":         "MQTT messages not stored",
 	"mqtt_not_delivered":      "MQTT messages not delivered",
 	"commands_lost":           "commands did not reach a sensor",
+	"commands_deleted":        "cloud may have deleted commands",
 	"mqtt_publishes_held":     "MQTT publishers wait for space",
 	"kafka_not_delivered":     "Kafka consumers missed messages",
 	"rule_held":               "a rule is waiting",
