@@ -23,6 +23,10 @@ const (
 func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*topic.Topic, error) {
 	for {
 		h, reserved, wait, err := b.topics.lookupOrReserve(name, create)
+		if err == nil && ctx.Value(storeWaitsKey{}) != nil {
+			async.Signal(h.urgent)
+		}
+
 		switch {
 		case err != nil:
 			return nil, err
@@ -94,8 +98,8 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 
 type storeWaitsKey struct{}
 
-// whileStoreWaits marks the context of an edge.ReleaseFunc. Its loads do not wait for memory, because unloading a topic
-// needs the store. The monitor unloads topics afterwards.
+// whileStoreWaits marks the context of an edge.ReleaseFunc. The loads that it needs do not wait for memory, whoever has
+// begun them, because unloading a topic needs the store. The monitor unloads topics afterwards.
 func whileStoreWaits(ctx context.Context) context.Context {
 	return context.WithValue(ctx, storeWaitsKey{}, true)
 }
@@ -108,13 +112,10 @@ func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topic
 
 	b.backlogs.remove(name)
 
-	switch {
-	case h.creating:
+	if h.creating {
 		h.topic, h.err = b.create(ctx, name, &record)
-	case ctx.Value(storeWaitsKey{}) != nil:
-		h.topic, h.err = b.load(whileStoreWaits(b.ctx), name, true)
-	default:
-		h.topic, h.err = b.load(b.ctx, name, true)
+	} else {
+		h.topic, h.err = b.load(b.ctx, name, true, h.urgent)
 	}
 
 	b.topics.finishLoad(name, h, record.Owner())
@@ -145,7 +146,7 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 		run = catalog.WithSystemTopic(run)
 	}
 
-	t, err := b.load(run, name, false)
+	t, err := b.load(run, name, false, nil)
 	if err != nil {
 		b.roleQuota.Release(catalog.Resource{Topic: name})
 		return nil, err
@@ -156,8 +157,10 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 	return t, nil
 }
 
-// load opens a topic's log and loads the topic from it.
-func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*topic.Topic, error) {
+// load opens a topic's log and loads the topic from it. A signal on urgent ends its wait for memory.
+func (b *Broker) load(
+	ctx context.Context, name edge.TopicName, exists bool, urgent <-chan struct{},
+) (*topic.Topic, error) {
 	if !exists && b.opts.AutoCreateNamespaces {
 		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
 			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
@@ -178,16 +181,11 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*t
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
 
-	waitsForMemory := exists && ctx.Value(storeWaitsKey{}) == nil
-	if waitsForMemory { // its size is unknown until it is read
-		b.loadMu.Lock()
-		defer b.loadMu.Unlock()
+	size := make(chan int64, 1)
+	defer close(size)
 
-		// Small topics share a wait, because it takes a commit whenever clients keep the memory full.
-		if b.loadedBytes >= b.limiter.Budget().LoadsPerReclaim {
-			b.reclaimer.reclaim(topic.BaseBytes, nil)
-			b.loadedBytes = 0
-		}
+	if exists && len(urgent) == 0 { // its size is unknown until it is read
+		b.awaitMemory(size, urgent)
 	}
 
 	t, err := topic.Load(b.env, name, log)
@@ -196,16 +194,41 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*t
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
 
-	if waitsForMemory {
-		bytes, _ := t.MemoryUse()
-		b.loadedBytes += bytes
-	}
+	bytes, _ := t.MemoryUse()
+	size <- bytes
 
 	if len(subscriptions) > 0 { // the uplink is about to subscribe
 		t.Pin()
 	}
 
 	return t, nil
+}
+
+// awaitMemory waits until a stored topic may be loaded, or until urgent is signaled. Other loads then wait until the
+// caller sends the size of that topic in bytes, or closes the channel.
+func (b *Broker) awaitMemory(size <-chan int64, urgent <-chan struct{}) {
+	mayLoad := make(chan struct{})
+	started := b.tasks.Go(func() {
+		b.loadMu.Lock()
+		defer b.loadMu.Unlock()
+
+		// Small topics share a wait, because it takes a commit whenever clients keep the memory full.
+		if b.loadedBytes >= b.limiter.Budget().LoadsPerReclaim {
+			b.reclaimer.reclaim(topic.BaseBytes, nil)
+			b.loadedBytes = 0
+		}
+
+		close(mayLoad)
+		b.loadedBytes += <-size
+	})
+	if !started {
+		return // the broker is closing
+	}
+
+	select {
+	case <-mayLoad:
+	case <-urgent:
+	}
 }
 
 // CreateTopic creates a non-partitioned topic, or returns edge.ErrExists. It blocks on the store.

@@ -37,6 +37,7 @@ type topicHandle struct {
 	ready    chan struct{} // closed when loading has ended and topic and err are set
 	topic    *topic.Topic  // nil after an error, or if the handle only reserves the name
 	err      error
+	urgent   chan struct{} // capacity one; signaled if the store waits for the load
 	creating bool          // the topic did not exist before
 	closing  bool          // being unloaded or deleted; guarded by registry.mu
 	released chan struct{} // closed when the handle is removed or replaced
@@ -165,7 +166,9 @@ func (r *registry) lookupOrReserve(
 		}
 	}
 
-	handle = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), creating: !known}
+	handle = &topicHandle{
+		ready: make(chan struct{}), released: make(chan struct{}), urgent: make(chan struct{}, 1), creating: !known,
+	}
 	if handle.creating {
 		r.creating++
 	}
