@@ -76,6 +76,8 @@ type Manager struct {
 	abort  context.CancelFunc
 	wg     sync.WaitGroup
 
+	brokerDrops int64 // the broker's dropped messages as countDeferredDrops has last seen them
+
 	reloadMu sync.Mutex // serializes reloads and scans; held while keyRules is written
 	removed  []*removal
 	saved    string // the value of keyRules
@@ -364,6 +366,7 @@ func (m *Manager) watch() {
 		var retry <-chan time.Time
 		deferred, complete := m.scan()
 		retained = m.retain(deferred, retained)
+		m.countDeferredDrops(deferred)
 		if !complete { // nothing signals that memory is free
 			retry = time.After(m.opts.RetryInterval)
 		}
@@ -500,8 +503,7 @@ func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool 
 		return false
 	}
 
-	m.counters[r.id] = cmp.Or(m.counters[r.id], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
-	w := newWorker(m, key, r, m.counters[r.id])
+	w := newWorker(m, key, r, m.countersLocked(r))
 	m.workers[key] = w
 	m.wg.Go(func() {
 		w.run()
@@ -520,6 +522,12 @@ func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool 
 	})
 
 	return true
+}
+
+// countersLocked returns the counters of r, which it creates if necessary.
+func (m *Manager) countersLocked(r *rule) *counters {
+	m.counters[r.id] = cmp.Or(m.counters[r.id], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
+	return m.counters[r.id]
 }
 
 // Close stops the rules and waits until they have saved their checkpoints. Open windows stay open

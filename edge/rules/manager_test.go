@@ -2,6 +2,8 @@ package rules
 
 import (
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -201,6 +203,36 @@ func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T
 
 		return len(h.m.removed) == 0
 	})
+}
+
+func TestDroppedInputIsCountedWhileItsSourceHasNoMemory(t *testing.T) {
+	t.Parallel()
+	h, sources := startWithManySources(t)
+	var waiting string
+
+	h.m.mu.Lock()
+	for _, source := range sources {
+		isSource := func(key workerKey) bool { return key.source.Local == source }
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(h.m.workers)), isSource) {
+			waiting = source
+		}
+	}
+
+	h.m.mu.Unlock()
+	h.eventually("a subscription", func() bool { return h.topic(waiting).Subscriptions().Has(subscription) })
+
+	h.publish(waiting, "1", "2")
+	h.topic(waiting).Retention().DropOldest(math.MaxInt32, "dropped")
+	h.status("dropped input", func(s api.Rule) bool { return s.Dropped == 2 && s.State == api.WaitingForMemory })
+
+	h.publish(waiting, "3")
+	h.check(h.topic(waiting).Subscriptions().SkipAll(h.Context(), subscription))
+	h.status("skipped input", func(s api.Rule) bool { return s.Dropped == 3 })
+
+	h.reload(engine.Rule{Name: "r", From: waiting, To: "out"})
+	h.publish(waiting, "4")
+	h.expect("out", "4")
+	h.status("no loss counted twice", func(s api.Rule) bool { return s.Dropped == 3 })
 }
 
 func TestMissingNamespaceOfATargetComesWithAdvice(t *testing.T) {

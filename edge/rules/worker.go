@@ -99,11 +99,7 @@ func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
 // run retries until the manager stops, or the rule or the source no longer exists. The engine and
 // the outboxes outlive each attempt, so only a restart needs a replay.
 func (w *worker) run() {
-	defer func() {
-		w.sink.close()
-		w.windowTimer.Stop()
-		w.memory.release()
-	}()
+	defer w.release()
 
 	for {
 		err := w.attempt()
@@ -137,6 +133,13 @@ func (w *worker) run() {
 			}
 		}
 	}
+}
+
+// release frees what newWorker and the attempts have taken.
+func (w *worker) release() {
+	w.sink.close()
+	w.windowTimer.Stop()
+	w.memory.release()
 }
 
 // attempt subscribes and processes input until an error occurs or the manager stops. It then saves a
