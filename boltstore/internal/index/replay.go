@@ -26,6 +26,8 @@ type ReplayOptions struct {
 type ReplayResult struct {
 	Gaps       []journal.Gap // records that are missing
 	NextLedger int64         // above all ledger IDs that occur only in the journal; 0 if there are none
+	// Unverified has the topics with blocks from a damaged record. Any of their entries may be corrupt.
+	Unverified map[*Topic]bool
 }
 
 // replayer applies journal records to a table.
@@ -40,6 +42,7 @@ type replayer struct {
 // Replay applies the journal to the topics that were loaded from the main file. It changes no file.
 func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	r := replayer{table: tb, opts: o, topics: map[uint64]*Topic{}}
+	r.result.Unverified = map[*Topic]bool{}
 	for _, t := range tb.Topics {
 		r.topics[t.Number] = t
 	}
@@ -61,18 +64,51 @@ func (r *replayer) record(rec journal.Record) error {
 	// If cursors were lost, records before the checkpoint must be applied too.
 	fresh := rec.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
 	apply := func(c format.Change) {
-		t := r.topics[c.Topic]
-		if t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
+		switch t := r.topics[c.Topic]; {
+		case t == nil || !identity.SameLineage(t.Meta.Incarnation, c.Incarnation): // the topic was deleted
+		case rec.Damaged:
+			r.salvage(t, c, fresh, rec.At)
+		default:
 			r.apply(t, c, fresh, rec.At)
 		}
 	}
 	r.table.NoteRecord(rec.At.Segment, rec.LSN)
-	r.now = format.RecordTime(rec.Data)
-	if err := format.EachChange(rec.Data, apply); err != nil {
+	if !rec.Damaged {
+		r.now = format.RecordTime(rec.Data)
+	}
+
+	if err := format.EachChange(rec.Data, apply); err != nil && !rec.Damaged {
 		r.opts.Logger.Error("journal record cannot be decoded; some of its changes are lost", "lsn", rec.LSN)
 	}
 
 	return nil
+}
+
+// salvage applies a change of a damaged record if it is a block that continues the unflushed entries of t. A block's
+// header and each of its entries have a checksum that covers their position. The other changes are lost.
+func (r *replayer) salvage(t *Topic, c format.Change, fresh bool, at journal.Offset) {
+	if c.Kind != format.ChangeBlock {
+		return
+	}
+
+	blk, _, _, err := c.Block(&r.table.Compressor)
+	if err != nil || !blk.BelongsTo(t.Number) {
+		return
+	}
+
+	// A sector that the device has not written can hold an older block.
+	first := edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry}
+	isNewest := len(t.JournalRefs) == 0 || t.JournalRefs[len(t.JournalRefs)-1].Last().Less(first)
+	if isNewest && isUnflushed(t, edge.Position{Ledger: blk.Ledger, Entry: blk.LastEntry()}) {
+		r.now = max(r.now, t.Meta.LastAppend) // there may have been no intact record yet
+		r.applyBlock(t, c, fresh, at)
+		r.result.Unverified[t] = true
+	}
+}
+
+// isUnflushed reports whether the entry at p has been neither flushed nor trimmed.
+func isUnflushed(t *Topic, p edge.Position) bool {
+	return !p.Less(t.Meta.FlushedTo) && t.Meta.LastTrimmed.Less(p)
 }
 
 // apply applies one change of the record at an offset. fresh is false if the main file already
@@ -171,7 +207,7 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		Length:  int32(blk.Value.Size()),
 	}
 	r.table.Journal.AddContent(at.Segment, int64(l.Length))
-	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
+	if isUnflushed(t, l.Last()) {
 		r.table.AddJournalRefs(t, l)
 	}
 

@@ -23,6 +23,7 @@
 // replayed only if it is on the device. The owner then calls [Log.Replay] and [Log.Start], which
 // continues in a new segment.
 // Only one append is in progress at a time, so a power cut can tear only the last record. An invalid
-// frame that is followed by valid ones is corruption: it is skipped and reported as a [Gap]. An
-// invalid last frame is reported only if a torn write cannot explain it.
+// frame that is followed by valid ones is corruption: it is reported as a [Gap]. An
+// invalid last frame is reported only if a torn write cannot explain it. A corrupt record whose header is intact, and
+// that a later frame or the checkpoint shows to have been synced, is also visited as a damaged [Record].
 package journal

@@ -70,6 +70,10 @@ func (fx *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) 
 	seen = map[uint64][]byte{}
 	last := uint64(0)
 	gaps, err = l.Replay(checkpoint, func(rec Record) error {
+		if rec.Damaged {
+			return nil
+		}
+
 		if rec.LSN <= last {
 			fx.t.Fatalf("LSN %d replayed after %d", rec.LSN, last)
 		}

@@ -16,6 +16,9 @@ type Record struct {
 	LSN  uint64
 	At   Offset
 	Data []byte // valid until visit returns
+	// Damaged means that the record was synced, but Data does not match its checksum. Only the parts that have
+	// checksums of their own can be used. The record also counts as missing, so it is in a Gap.
+	Damaged bool
 }
 
 // Gap is an inclusive range of LSNs that are missing from the log. Last is 0 if the end is unknown.
@@ -35,6 +38,7 @@ type replayer struct {
 	checkpoint uint64
 	next       uint64 // the expected LSN; 0 before the first record
 	gaps       []Gap
+	endLost    bool // see Log.EndLost
 	torn       bool // the log ends with an incomplete record
 	buf        []byte
 }
@@ -48,7 +52,7 @@ func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error)
 		return nil, fmt.Errorf("replay journal: %w", err)
 	}
 
-	r := replayer{visit: visit, checkpoint: checkpoint}
+	r := replayer{visit: visit, checkpoint: checkpoint, endLost: l.endLost}
 	for i, s := range l.segments {
 		if err := r.replaySegment(s, ends[i], i == len(l.segments)-1); err != nil {
 			return nil, fmt.Errorf("replay journal: %w", err)
@@ -202,17 +206,9 @@ func (r *replayer) replaySegment(s *segment, end segmentEnd, newest bool) error 
 		}
 
 		if data == nil {
-			nextValid, found := s.findFrame(at+frameAlign, limit)
-			if !found {
-				// A bad last frame may be a torn write, unless it is known to have been synced.
-				if newest && r.next > r.checkpoint {
-					return r.classifyTail(s, at, limit)
-				}
-
-				break
+			if at, err = r.skipInvalid(s, at, end, newest); err != nil {
+				return err
 			}
-
-			at = nextValid
 
 			continue
 		}
@@ -223,7 +219,7 @@ func (r *replayer) replaySegment(s *segment, end segmentEnd, newest bool) error 
 
 		if f.kind == kindRecord {
 			r.expect(f.lsn)
-			if err := r.visit(Record{f.lsn, Offset{s.number, at + FrameHeaderSize}, data}); err != nil {
+			if err := r.visit(Record{LSN: f.lsn, At: Offset{s.number, at + FrameHeaderSize}, Data: data}); err != nil {
 				return err
 			}
 
@@ -235,6 +231,64 @@ func (r *replayer) replaySegment(s *segment, end segmentEnd, newest bool) error 
 	}
 
 	return s.readErr
+}
+
+// skipInvalid handles the data from an invalid frame on. It returns the offset of the next valid frame, or the end.
+func (r *replayer) skipInvalid(s *segment, at int64, end segmentEnd, newest bool) (next int64, err error) {
+	next, found := s.findFrame(at+frameAlign, end.offset)
+	if !found {
+		next = end.offset
+	}
+
+	// A bad last frame may be a torn write, unless it is known to have been synced.
+	isLast := newest && !found
+	if isLast && r.next > r.checkpoint {
+		return next, r.classifyTail(s, at, next)
+	}
+
+	start, f, ok := s.expectedHeader(at, next, r.next)
+	frameEnd := start + frameSize(f.length)
+	var wasSynced bool
+
+	switch {
+	case isLast:
+		wasSynced = f.lsn == r.checkpoint && !r.endLost
+	case found:
+		wasSynced = (frameEnd == next || roundUpToPage(frameEnd) == next) && (end.lsn == 0 || f.lsn < end.lsn)
+	default:
+		wasSynced = frameEnd == next && f.lsn+1 == end.lsn
+	}
+
+	if !ok || !wasSynced {
+		return next, nil
+	}
+
+	r.buf = grow(r.buf, f.length)
+	rec := Record{LSN: f.lsn, At: Offset{s.number, start + FrameHeaderSize}, Data: r.buf[:f.length], Damaged: true}
+	if err := s.read(rec.Data, rec.At.Pos); err != nil {
+		return next, err
+	}
+
+	s.end = frameEnd // later replays and backups must find the record too
+
+	return next, r.visit(rec)
+}
+
+// expectedHeader returns the unverified header of record lsn, which follows a frame that ends at an offset. The next
+// page comes first, because the space before it can hold the start of a torn record with the same LSN.
+func (s *segment) expectedHeader(at, limit int64, lsn uint64) (start int64, f frame, ok bool) {
+	for _, start := range []int64{roundUpToPage(at), at} {
+		var head [FrameHeaderSize]byte
+		if s.read(head[:], start) != nil {
+			break
+		}
+
+		if f, ok := parseFrame(head[:], s.salt, limit-start); ok && f.kind == kindRecord && f.lsn == lsn {
+			return start, f, true
+		}
+	}
+
+	return 0, frame{}, false
 }
 
 // expect advances to lsn and records a gap if any LSNs were skipped.

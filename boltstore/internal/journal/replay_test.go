@@ -79,6 +79,10 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 
 	seen := map[uint64]bool{}
 	gaps, err := l.Replay(0, func(rec Record) error {
+		if rec.Damaged {
+			return nil
+		}
+
 		if !bytes.Equal(rec.Data, fx.appended[rec.LSN]) {
 			t.Fatalf("%s: record %d has the wrong payload", what, rec.LSN)
 		}
@@ -190,7 +194,13 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 
 		defer func() { _ = l.Close() }()
 
-		gaps, err := l.Replay(0, func(Record) error { return nil })
+		gaps, err := l.Replay(0, func(rec Record) error {
+			if rec.Damaged {
+				t.Errorf("%s: record %d was visited, but nothing shows that it was synced", what, rec.LSN)
+			}
+
+			return nil
+		})
 		if err != nil || !slices.Equal(gaps, want) || l.Torn() != torn {
 			t.Fatalf("%s: gaps %v, torn %t, error %v; want gaps %v, torn %t", what, gaps, l.Torn(), err, want, torn)
 		}

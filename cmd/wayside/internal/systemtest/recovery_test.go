@@ -166,7 +166,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 		o.DisableBatching = true
 		p := newProducer(t, c, o)
 
-		for _, body := range bodies(topic, 100) { // one commit per message, because a damaged commit is lost whole
+		for _, body := range bodies(topic, 100) { // one commit per message, so that none is compressed
 			publish(t, p, body)
 		}
 
