@@ -123,8 +123,9 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 	}
 
 	// IsUnverified doubts a boot without a record, so the record must precede the boot's first entry.
-	if cfg.Mode == ModeTrusted && m.advanceLocked(wall, up, synchronized) {
-		m.save(m.onSaved)
+	if cfg.Boot != 0 && !m.needsNTPLocked() && m.advanceLocked(wall, up, synchronized) {
+		m.saving = false // this save must not postpone that of a step or of NTP
+		m.save(func(error) {})
 	}
 
 	return m, nil

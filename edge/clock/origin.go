@@ -54,16 +54,13 @@ func (o *Origin) Correct(correction, eventTime int64) int64 {
 }
 
 // EventTime returns the corrected event time of a message in Unix ms. unverified reports whether a time in the message
-// can still be wrong. With ModeAuto, it is false on a machine that has never had NTP.
+// can still be wrong.
 func (m *Monitor) EventTime(o Origin, eventTime int64) (corrected int64, unverified bool) {
 	// In this order, a verification between the two steps leaves no wrong time unmarked.
 	unverified = (o.Dated || o.Fixed) && m.IsUnverified(o.Received)
 	corrected = o.Correct(m.Correction(o.Received), eventTime)
 
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	return corrected, unverified || (o.Wrong && m.marksTimesLocked())
+	return corrected, unverified || o.Wrong
 }
 
 // Append appends the stored form of o: Dated, Fixed and Wrong, the wall clock and the uptime as signed varints, and

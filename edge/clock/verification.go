@@ -22,7 +22,7 @@ type Mode string
 
 // The values are those of the setting clock.mode.
 const (
-	ModeAuto    Mode = "auto"    // the clock needs NTP if it has ever been synchronized
+	ModeAuto    Mode = "auto"    // ModeTrusted until the clock has been synchronized once, and then ModeNTP
 	ModeNTP     Mode = "ntp"     // the clock needs NTP
 	ModeTrusted Mode = "trusted" // the clock is right unless it is before a time known to have passed
 )
@@ -99,23 +99,19 @@ func (m *Monitor) NetworkReached() {
 }
 
 // IsUnverified reports whether the corrected time of an instant can be wrong, because the time of its boot is not
-// verified. With ModeTrusted, that is so only if the clock was known to be wrong until that boot ended. With ModeAuto,
-// it is false on a machine that has never had NTP.
+// verified. If the clock needs no NTP, that is so only if it was known to be wrong until that boot ended.
 func (m *Monitor) IsUnverified(t Timestamp) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	switch {
-	case !m.marksTimesLocked() || t.Boot == 0:
+	case m.cfg.Boot == 0 || t.Boot == 0:
 		return false
 	case t.Boot == m.cfg.Boot:
 		return m.pendingLocked()
 	}
 
 	return !slices.ContainsFunc(m.boots, func(rec bootRecord) bool {
-		return rec.boot == t.Boot && (rec.verified || m.cfg.Mode == ModeTrusted)
+		return rec.boot == t.Boot && (rec.verified || !m.needsNTPLocked())
 	})
 }
-
-// marksTimesLocked reports whether anything tells a right time from a wrong one: NTP, or a trusted clock.
-func (m *Monitor) marksTimesLocked() bool { return m.needsNTPLocked() || m.cfg.Mode == ModeTrusted }

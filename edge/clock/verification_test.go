@@ -205,8 +205,33 @@ func TestTrustedClockDoesNotWaitAlthoughItHadNTP(t *testing.T) {
 }
 
 func TestTrustedClockIsWrongBehindTheLastKnownTime(t *testing.T) {
+	testEmptyBattery(t, clock.ModeTrusted)
+}
+
+func TestClockThatNeverHadNTPIsWrongBehindTheLastKnownTime(t *testing.T) {
+	testEmptyBattery(t, clock.ModeAuto)
+}
+
+func TestClockThatNeverHadNTPMarksOnlyTheTimesThatAStepLeavesWrong(t *testing.T) {
 	withMachine(t, func(t *testing.T, m *machine) {
-		m.mode = clock.ModeTrusted
+		shortBoot := m.receive() // it ends before the first check
+		m.rebootWithRTC()
+		beforeStep := m.receive()
+		m.step(time.Hour)
+
+		if m.marksOwnEventTime(shortBoot) || m.isUnverified(beforeStep) || m.marksOwnEventTime(m.receive()) {
+			t.Error("a right time is marked")
+		}
+
+		if !m.marksOwnEventTime(beforeStep) {
+			t.Error("an event time that is off by an hour is not marked")
+		}
+	})
+}
+
+func testEmptyBattery(t *testing.T, mode clock.Mode) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.mode = mode
 		m.rebootWithRTC()
 
 		m.behind = 24 * time.Hour // the battery is empty

@@ -53,8 +53,9 @@ func (c *Config) allKeys() []setting.Key {
 		Default: "auto",
 		Help: `Whether the system clock needs NTP after a boot. ntp: routes wait up to 10 minutes for NTP, and messages
 		whose time it has not confirmed are marked unverified-time. trusted: the gateway has a real-time clock, so
-		routes wait only if the clock is behind the last known time. auto: as ntp, but only once the broker has seen a
-		synchronized clock. On ARM or an SD card, init writes ntp.`,
+		routes wait only if the clock is behind the last known time. auto: as ntp if the machine has no running
+		real-time clock or the broker has ever seen a synchronized clock, and otherwise as trusted.
+		On ARM or an SD card, init writes ntp.`,
 	}}
 	logKeys := []setting.Key{
 		{

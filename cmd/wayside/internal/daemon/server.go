@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"log/slog"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/clock"
 	"wayside/edge/component"
 	"wayside/edge/conn/listener"
 	"wayside/edge/conn/tap"
@@ -224,8 +226,11 @@ func (s *server) brokerOptions(
 	o.Boot = host.BootID(s.log)
 	o.SinceBoot = host.NewBootClock().SinceBoot
 	o.Synchronized = host.ClockSynchronized
-	o.ClockMode = s.Clock.Mode
 	o.EarliestTime = host.EarliestTime()
+	o.ClockMode = s.Clock.Mode
+	if o.ClockMode == clock.ModeAuto && host.LacksHardwareTime(os.DirFS("/sys")) {
+		o.ClockMode = clock.ModeNTP
+	}
 
 	o.Memory = memory.NewLimiter(s.Limits.Memory)
 	o.AutoCreate = s.Topics.AutoCreate

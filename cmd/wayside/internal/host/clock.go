@@ -1,6 +1,10 @@
 package host
 
 import (
+	"io/fs"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +22,27 @@ func SinceBoot() time.Duration {
 	}
 
 	return time.Duration(ts.Nano())
+}
+
+// LacksHardwareTime reports whether the machine has had no source for the time at its boot. Its clock then resumes at a
+// saved time, which looks plausible. sys is the file system at /sys, which a container shares with its host.
+//
+// A real-time clock without a battery, as in a Raspberry Pi 5, restarts in the past or cannot be read. A machine
+// without any such clock is judged by whether it is a board with a device tree, because a small virtual machine
+// gets the time from its host.
+func LacksHardwareTime(sys fs.FS) bool {
+	clocks, _ := fs.Glob(sys, "class/rtc/rtc*") // the pattern is valid
+	if len(clocks) == 0 {
+		_, err := fs.Lstat(sys, "devices/system/cpu/cpu0/of_node") // a container hides the target of this link
+		return err == nil
+	}
+
+	return !slices.ContainsFunc(clocks, func(dir string) bool {
+		text, _ := fs.ReadFile(sys, dir+"/since_epoch")
+		seconds, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+
+		return err == nil && seconds >= EarliestTime().Unix()
+	})
 }
 
 // ClockSynchronized reports whether a time service, such as NTP, has set the clock.

@@ -1,7 +1,10 @@
 package host
 
 import (
+	"fmt"
+	"io/fs"
 	"testing"
+	"testing/fstest"
 
 	"golang.org/x/sys/unix"
 )
@@ -23,6 +26,35 @@ func TestClockIsSynchronizedOnlyOnceAServerHasAnswered(t *testing.T) {
 	} {
 		if got := isSynchronized(&c.state); got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyAMachineWithoutASourceOfTimeLacksHardwareTime(t *testing.T) {
+	const (
+		board  = "devices/system/cpu/cpu0/of_node"
+		first  = "class/rtc/rtc0/since_epoch"
+		second = "class/rtc/rtc1/since_epoch"
+	)
+	link := &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte("../../../../firmware/devicetree/base/cpus/cpu@0")}
+	running := &fstest.MapFile{Data: fmt.Appendln(nil, EarliestTime().AddDate(20, 0, 0).Unix())}
+	restarted := &fstest.MapFile{Data: []byte("25\n")}
+
+	for name, c := range map[string]struct {
+		sys  fstest.MapFS
+		want bool
+	}{
+		"Pi 4":                        {fstest.MapFS{board: link}, true},
+		"Pi 5 without a battery":      {fstest.MapFS{board: link, first: restarted}, true},
+		"Pi 5 with a battery":         {fstest.MapFS{board: link, first: running}, false},
+		"Pi 5 with a clock module":    {fstest.MapFS{board: link, first: restarted, second: running}, false},
+		"clock that cannot be read":   {fstest.MapFS{board: link, "class/rtc/rtc0/name": {}}, true},
+		"PC":                          {fstest.MapFS{first: running}, false},
+		"PC with an empty battery":    {fstest.MapFS{first: {Data: []byte("1325376000\n")}}, true},
+		"virtual machine without one": {fstest.MapFS{"devices/system/cpu/cpu0/uevent": {}}, false},
+	} {
+		if got := LacksHardwareTime(c.sys); got != c.want {
+			t.Errorf("%s: got %t, want %t", name, got, c.want)
 		}
 	}
 }
