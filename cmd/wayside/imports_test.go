@@ -251,7 +251,7 @@ var libraries = map[string][]string{
 	"golang.org/x/text/...":             cmd("textfile"),
 	"github.com/google/btree":           {"edge/frontend/mqtt/kvlog", "edge/activity"},
 	"github.com/expr-lang/expr/...":     {"edge/rules/engine"},
-	"github.com/tidwall/...":            {"edge/reading", "edge/rules/engine"},
+	"github.com/tidwall/...":            {"edge/reading", "edge/rules/engine", "cmd/wayside/internal/load"},
 	"github.com/twmb/avro/...":          nil, // a reference for tests only
 }
 
