@@ -19,6 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/topic"
 )
 
 // RestoreCommand returns wayside restore.
@@ -253,7 +254,8 @@ func (r *restore) describeStore(dir string) error {
 		b.CommandFilters = append(b.CommandFilters, d.MQTT.All()...)
 	}
 
-	err = describeSubscriptions(&r.notes, store)
+	discards := (r.archive.Running || r.discardQueued) && !r.archive.settings.IsHub()
+	err = describeSubscriptions(&r.notes, store, discards)
 	for _, c := range r.env.Components {
 		if c.DescribeBackup != nil {
 			err = errors.Join(err, c.DescribeBackup(&r.notes, b))
@@ -267,8 +269,9 @@ func (r *restore) describeStore(dir string) error {
 	return nil
 }
 
-// describeSubscriptions names the subscriptions of clients for which messages of a downlink wait.
-func describeSubscriptions(w io.Writer, store edge.StoreView) error {
+// describeSubscriptions names the subscriptions of clients that will get messages of a downlink. If the first start
+// discards commands, it leaves only those that a Kafka group gets after another message.
+func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool) error {
 	var resets []string
 	for _, log := range store.Logs() {
 		cursors, err := store.Cursors(log)
@@ -278,12 +281,14 @@ func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 
 		for name, cursor := range cursors {
 			isSystem := strings.HasPrefix(name, "wayside.") || strings.HasPrefix(name, "__")
-			if !log.IsTopic() || isSystem {
+			if !log.IsTopic() || isSystem || (discards && !topic.HasBookmark(&cursor)) {
 				continue
 			}
 
+			areKept := !discards
 			err := store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
-				waits := meta.Downlink && cursor.HasInBacklog(p)
+				areKept = areKept || (!meta.Downlink && cursor.HasInBacklog(p))
+				waits := areKept && meta.Downlink && cursor.HasInBacklog(p)
 				if waits {
 					resets = append(resets,
 						edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
