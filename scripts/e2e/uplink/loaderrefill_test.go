@@ -176,6 +176,38 @@ func TestCloudLoaderListsExpiredReadingsOfASilentGateway(t *testing.T) {
 	})
 }
 
+// The cloud retains nothing, so only the index of the next reading shows what the database lacks.
+func TestCloudLoaderListsALossAtTheNextReading(t *testing.T) {
+	t.Parallel()
+	l := newRetainingLoader(t, startLoaderHub(t), 0)
+	l.publishRange(0, 5)
+	l.once()
+
+	// Unlike a dump, this leaves no sign of a restore, as with a snapshot of the disk.
+	position := l.postgres.Query("SELECT format('(%s, %s, %s)', ledger, entry, checksum) FROM load_positions " +
+		"WHERE topic LIKE '%/readings'")
+	returnToSnapshot := "DELETE FROM readings WHERE idx >= 5; UPDATE load_positions " +
+		"SET (ledger, entry, checksum) = " + position + ", writer = DEFAULT WHERE topic LIKE '%/readings'"
+
+	for i, c := range []struct{ sql, want string }{
+		{"SELECT 1", ""},
+		{returnToSnapshot, "*: unknown missing between 2020-01-02 03:00:04.000 and 2"},
+		{dropTables, "*: unknown missing between ? and 2"},
+	} {
+		l.expire()
+		l.postgres.Query(c.sql)
+		l.once()
+		l.publishRange(5+i, 6+i)
+		l.once()
+		l.once()
+
+		missing := l.missing()
+		if !strings.HasPrefix(missing, c.want) || strings.Count(missing, "(unretained)\n") != min(i, 1) {
+			t.Errorf("after %s, --missing has printed\n%s", c.sql, missing)
+		}
+	}
+}
+
 // The sample computes id and hash as it did for PostgreSQL, so equal values mean that a refill adds no row.
 func TestCloudLoaderComputesTheKeysOfTheSample(t *testing.T) {
 	onPulsarAndHub(t, func(t *testing.T, cloud harness.Endpoint) {
@@ -199,7 +231,7 @@ func TestCloudLoaderComputesTheKeysOfTheSample(t *testing.T) {
 		l.once()
 
 		// This leaves the tables that the sample created, with a subscription that has acknowledged everything.
-		l.postgres.Query("DROP TABLE load_positions; ALTER TABLE readings DROP COLUMN repaired")
+		l.postgres.Query("DROP TABLE load_positions; ALTER TABLE readings DROP repaired, DROP input")
 		l.once()
 
 		keys := func(l *loader, hash string) (keys []string) {
@@ -277,7 +309,7 @@ func TestCloudLoaderNamesTheSQLThatItsRoleMayNotRun(t *testing.T) {
 	t.Parallel()
 	l := newRetainingLoader(t, startLoaderHub(t), 0)
 	l.once()
-	l.postgres.Query("DROP TABLE load_positions; ALTER TABLE readings DROP COLUMN repaired; CREATE USER writer")
+	l.postgres.Query("DROP TABLE load_positions; ALTER TABLE readings DROP repaired, DROP input; CREATE USER writer")
 	l.database = strings.Replace(l.database, "postgres@", "writer@", 1)
 	payloads := l.publishRange(0, 2)
 

@@ -11,12 +11,13 @@ import (
 
 // survey has the facts from which a session decides where a partition continues, and whether entries are lost.
 type survey struct {
-	partition    string
-	acknowledged edge.Position
-	saved        *edge.Position // nil if the database has no position that belongs to this history of the partition
-	tableIsEmpty bool
-	hasDeleted   bool        // the cloud says so itself
-	first        *firstEntry // nil if the cloud retains no entry
+	partition      string
+	acknowledged   edge.Position
+	saved          *edge.Position // nil if the database has no position that belongs to this history of the partition
+	tableIsEmpty   bool
+	hasDeleted     bool        // the cloud says so itself
+	mayHaveDeleted bool        // the partition has readings, and the cloud does not deny it
+	first          *firstEntry // nil if the cloud retains no entry
 }
 
 // evidence has the facts that concern all partitions.
@@ -80,6 +81,12 @@ func (v *survey) hasLoss(e evidence) bool {
 	return v.retainsAcknowledged() && (v.saved == nil || first.Entry > 0)
 }
 
+// needsLaterCheck reports whether only the next reading can show a loss, by its index. An empty database then looks
+// like a first run, and an old one like a quiet time.
+func (v *survey) needsLaterCheck() bool {
+	return v.first == nil && v.mayHaveDeleted && v.acknowledged.Entry < 0 && (v.saved != nil || v.tableIsEmpty)
+}
+
 // plan says how a session resumes.
 type plan struct {
 	evidence
@@ -111,7 +118,16 @@ func (s *session) resume(ctx context.Context) error {
 	}
 
 	// The other steps destroy the evidence, so the gap is committed first.
-	losses := slices.DeleteFunc(plan.surveys, func(v *survey) bool { return !v.hasLoss(plan.evidence) })
+	var losses []*survey
+	unchecked := map[string]bool{}
+	for _, v := range plan.surveys {
+		if v.hasLoss(plan.evidence) {
+			losses = append(losses, v)
+		} else {
+			unchecked[v.partition] = v.needsLaterCheck()
+		}
+	}
+
 	if err := s.recordLoss(ctx, losses); err != nil {
 		return err
 	}
@@ -120,7 +136,7 @@ func (s *session) resume(ctx context.Context) error {
 		return err
 	}
 
-	return s.move(plan.moves)
+	return s.move(plan.moves, unchecked)
 }
 
 // examine adds a partition to the plan.
@@ -166,7 +182,7 @@ func (s *session) examine(ctx context.Context, p *partition, plan *plan) error {
 }
 
 // move moves subscriptions back, and sets the positions that the next commit saves.
-func (s *session) move(moves map[*partition]edge.Position) error {
+func (s *session) move(moves map[*partition]edge.Position, unchecked map[string]bool) error {
 	hasLogged := false
 	for _, p := range s.parts {
 		if to, ok := moves[p]; ok {
@@ -187,7 +203,9 @@ func (s *session) move(moves map[*partition]edge.Position) error {
 
 	for _, p := range s.parts {
 		p.restartAt(p.saved)
-		if p.saved.Position != p.bounds.Acknowledged {
+		if unchecked[p.name] {
+			p.restartAt(position{p.bounds.Acknowledged, uncheckedMark})
+		} else if p.saved.Position != p.bounds.Acknowledged {
 			p.restartAt(position{Position: p.bounds.Acknowledged})
 		}
 	}
@@ -198,12 +216,14 @@ func (s *session) move(moves map[*partition]edge.Position) error {
 // retainsSaved reports whether the cloud has all entries after the saved position. If that has a checksum, the cloud
 // must have the very entry.
 func (s *session) retainsSaved(ctx context.Context, p *partition) (bool, error) {
+	hasChecksum := p.saved.checksum != 0 && !p.saved.isUnchecked()
+
 	switch {
 	case p.saved == noPosition:
 		return false, nil
-	case p.saved.checksum == 0 && p.bounds.Acknowledged.Less(p.saved.Position):
+	case !hasChecksum && p.bounds.Acknowledged.Less(p.saved.Position):
 		return false, nil // It can be from before a hub's restore.
-	case p.saved.checksum == 0:
+	case !hasChecksum:
 		first, err := s.firstEntry(ctx, p, cloud.NoEntry)
 		return first != nil && !p.saved.Next().Less(first.Position), err
 	}
@@ -256,6 +276,7 @@ func (s *session) survey(ctx context.Context, p *partition) (*survey, error) {
 		}
 	}
 
+	v.mayHaveDeleted = !p.hasGapRecords && (s.HasDeleted == nil || v.hasDeleted)
 	if v.tableIsEmpty, err = s.db.isEmpty(ctx); err != nil || entry == nil {
 		return v, err
 	}
@@ -264,6 +285,21 @@ func (s *session) survey(ctx context.Context, p *partition) (*survey, error) {
 		v.saved = nil
 	}
 
+	return v, s.describeFirst(ctx, p, v, entry)
+}
+
+// checkFirstEntry commits a gap if the first entry after an unchecked position shows that readings are missing.
+func (s *session) checkFirstEntry(ctx context.Context, p *partition, entry *cloud.Entry) error {
+	v := &survey{partition: p.name, acknowledged: p.received.Position, saved: new(p.received.Position)}
+	if err := s.describeFirst(ctx, p, v, entry); err != nil || !v.hasLoss(evidence{}) {
+		return err
+	}
+
+	return s.recordLoss(ctx, []*survey{v})
+}
+
+// describeFirst sets v.first.
+func (s *session) describeFirst(ctx context.Context, p *partition, v *survey, entry *cloud.Entry) (err error) {
 	v.first = &firstEntry{Position: entry.Position, time: time.Now().UnixMilli()}
 
 	rows := rowBuilder{limit: s.rows.limit}
@@ -287,7 +323,7 @@ func (s *session) survey(ctx context.Context, p *partition) (*survey, error) {
 	// Only a reading can be looked up. For other entries, only a saved position can show that earlier ones are gone.
 	v.first.isStored = v.first.isStored || (!isReading && v.saved == nil)
 
-	return v, err
+	return err
 }
 
 // recordLoss commits one row in gaps for the partitions that have lost entries.

@@ -31,7 +31,21 @@ const (
 // position is the last entry that has been loaded from a partition. An Entry of -1 precedes those of its ledger.
 type position struct {
 	edge.Position
-	checksum uint32 // of the entry, or 0 if that is unknown
+	checksum uint32 // of the entry, or 0 if that is unknown; without an entry, 0 or uncheckedMark
+}
+
+// uncheckedMark means that the cloud can have deleted readings before a position, and had none with which to check that.
+const uncheckedMark = 1
+
+func (p position) isUnchecked() bool { return p.Entry < 0 && p.checksum == uncheckedMark }
+
+// moveTo returns the position after the cloud has moved the subscription without delivering an entry.
+func (p position) moveTo(to edge.Position) position {
+	if p.isUnchecked() && to.Entry < 0 {
+		return position{to, uncheckedMark}
+	}
+
+	return position{Position: to}
 }
 
 func positionOf(e *cloud.Entry) position { return position{e.Position, crc32.ChecksumIEEE(e.Data)} }
@@ -286,6 +300,12 @@ func (s *session) handle(ctx context.Context, e event) error {
 
 // addEntry adds the rows of an entry to the batch. It commits the batch whenever that is full.
 func (s *session) addEntry(ctx context.Context, p *partition, entry *cloud.Entry) error {
+	if p.received.isUnchecked() {
+		if err := s.checkFirstEntry(ctx, p, entry); err != nil {
+			return err
+		}
+	}
+
 	messages, err := s.rows.messagesOf(p.name, entry)
 	if err != nil {
 		s.Log.Error("skipping an unreadable entry; the table gaps lists it",
@@ -416,7 +436,7 @@ func (s *session) noteBounds(p *partition, b cloud.Bounds) error {
 
 	// When the cloud deletes the last ledger of a quiet partition, it moves the subscription to the start of the next.
 	if b.Acknowledged.Entry < 0 && p.received.Less(b.Acknowledged) {
-		p.restartAt(position{Position: b.Acknowledged})
+		p.restartAt(p.received.moveTo(b.Acknowledged))
 	}
 
 	s.passAbandonedChunks(p)
