@@ -166,7 +166,8 @@ func (fx *mqttFixture) storeResults(first int, origins ...clock.Origin) {
 	for i, o := range origins {
 		result := wire.SingleMessage{
 			Key: []byte("result"), HasKey: true, Payload: fmt.Append(nil, first+i), SequenceID: int64(first + i),
-			EventTime: o.Received.Wall, Origin: o.Append(nil),
+			EventTime: o.Received.Wall,
+			Origin:    clock.Input{Source: 35, Index: uint64(first + i)}.Append(o.Append(nil)),
 		}
 		payload = result.AppendTo(payload)
 	}
@@ -235,6 +236,10 @@ func TestEachResultIsCorrectedOrMarkedByItsOrigin(t *testing.T) {
 		for i, m := range fx.cloudMessages(target, total)[firstCompressed:] {
 			if got := dated(m); got != want[i] || m.hasOrigin {
 				t.Errorf("result %d in %s: got %s, want %s; %+v", i, target, got, want[i], m)
+			}
+
+			if got := m.properties["wayside.input"]; got != "z:"+m.payload {
+				t.Errorf("result %s in %s has the input %q", m.payload, target, got)
 			}
 		}
 	}

@@ -33,6 +33,8 @@ EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 MILLISECOND = timedelta(milliseconds=1)
 MAX_TIME = 253_370_764_800_000  # the start of the year 9999, in Unix milliseconds
 MAX_SIZE = 64 << 20  # bytes of a message after decompression, as in wayside load; SQLite refuses a row of 1 GB
+QUEUE_SIZE = 32  # messages of each partition that the client reads ahead, whatever their size
+BATCH_MESSAGES, BATCH_BYTES = 1000, 10 << 20  # of one transaction
 QUIET_SECONDS = 5  # see until_now
 OUTAGE_SECONDS = 15  # --once fails if it has no connection for this long
 
@@ -40,11 +42,18 @@ OUTAGE_SECONDS = 15  # --once fails if it has no connection for this long
 SCHEMA = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
-CREATE TABLE IF NOT EXISTS readings (id, hash, edge, lineage, idx, time, key, payload, unverified_time,
+CREATE TABLE IF NOT EXISTS readings (id, hash, edge, lineage, idx, time, key, payload, unverified_time, input,
   PRIMARY KEY (id, hash));
 CREATE INDEX IF NOT EXISTS readings_by_index ON readings (lineage, idx);
 CREATE INDEX IF NOT EXISTS readings_by_sensor ON readings (edge, key, time DESC);
 CREATE TABLE IF NOT EXISTS gaps (id PRIMARY KEY, edge, reason, lineage, first, last, messages, time, record);
+"""
+
+# A restored gateway computes some results of rules again, with the same input. A window can then lack readings, so it is
+# a repeat even if its payload differs.
+INSERT_READING = """
+INSERT OR IGNORE INTO readings SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10
+WHERE NOT (?11 AND EXISTS (SELECT 1 FROM readings WHERE input = ?10))
 """
 
 # A hub repeats its record of unloaded readings with a growing count. All other repeats are equal.
@@ -57,8 +66,10 @@ WHERE excluded.messages > gaps.messages
 
 def prepare(db):
     db.executescript(SCHEMA)
-    if not db.execute("SELECT 1 FROM pragma_table_info('readings') WHERE name = 'unverified_time'").fetchall():
-        db.execute("ALTER TABLE readings ADD COLUMN unverified_time")  # a file of an earlier version
+    for column in ("unverified_time", "input"):  # a file of an earlier version lacks them
+        if not db.execute("SELECT 1 FROM pragma_table_info('readings') WHERE name = ?", [column]).fetchall():
+            db.execute(f"ALTER TABLE readings ADD COLUMN {column}")
+    db.execute("CREATE UNIQUE INDEX IF NOT EXISTS readings_by_input ON readings (input, hash) WHERE input IS NOT NULL")
 
 
 def parse_time(text):
@@ -98,7 +109,10 @@ def reading_row(message, gateway, properties, key, payload):
     digest = hashlib.sha256(hashlib.sha256(key.encode()).digest() + payload).digest()
     time, is_event_time = time_of(message)
     unverified = not is_event_time or "unverified-time" in properties.get("wayside.altered", "")
-    return origin, digest, gateway or properties.get("wayside.edge"), lineage, index, time, key, payload, unverified
+    edge = gateway or properties.get("wayside.edge")
+    input_id, restored, _ = properties.get("wayside.input", "").partition(":restored")
+    input_id = input_id if input_id and parts else None
+    return origin, digest, edge, lineage, index, time, key, payload, unverified, input_id, bool(restored)
 
 
 def gap_row(message, gateway):
@@ -155,7 +169,7 @@ def store(db, batch, owners, retry):
     while True:
         try:
             with db:  # one transaction
-                db.executemany("INSERT OR IGNORE INTO readings VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", readings)
+                db.executemany(INSERT_READING, readings)
                 db.executemany(INSERT_GAP, gaps)
             return
         except sqlite3.OperationalError as error:
@@ -163,6 +177,24 @@ def store(db, batch, owners, retry):
                 raise
             print(f"cannot write to the database; retrying in 2 seconds: {error}", file=sys.stderr, flush=True)
             sleep(2)
+
+
+def is_encrypted_batch(message):
+    """The client delivers one as a single message, and then never asks the cloud to replace its other messages."""
+    context = message.encryption_context()
+    return context is not None and context.batch_size() > 1
+
+
+def receive_batch(consumer):
+    """Returns what arrives within a second. The client's batch_receive is limited to QUEUE_SIZE messages."""
+    batch, size, deadline = [], 0, monotonic() + 1
+    with suppress(pulsar.Timeout):
+        while len(batch) < BATCH_MESSAGES and size < BATCH_BYTES and (left := deadline - monotonic()) > 0:
+            batch.append(consumer.receive(int(left * 1000) + 1))
+            size += len(batch[-1].data())
+            if is_encrypted_batch(batch[-1]):
+                break
+    return batch
 
 
 def position(message_id):
@@ -197,7 +229,7 @@ def until_now(client, consumer, ends):
             link_checked = True
 
         began, batch = monotonic(), []
-        for message in consumer.batch_receive():
+        for message in receive_batch(consumer):
             partition, here = message.topic_name(), position(message.message_id())
             if partition in ends and here <= ends[partition]:
                 batch.append(message)
@@ -217,7 +249,7 @@ def until_now(client, consumer, ends):
 def until_changed(consumer, register, path, token):
     """Yields batches until a gateway is added or the file has another token. A connection keeps even a revoked one."""
     while True:
-        yield consumer.batch_receive()
+        yield receive_batch(consumer)
         if register and register.has_new_gateway():
             return
         with suppress(OSError):  # while the file is being replaced, it can be missing or empty
@@ -320,6 +352,18 @@ def find_topics(client, args, token):
     return topics, owners, register
 
 
+def store_all(db, consumer, batches, owners, retry):
+    """Returns True at the end of the batches, or False if a new consumer must replace this one."""
+    for batch in batches:
+        if batch:
+            store(db, batch, owners, retry)
+        for message in batch:
+            consumer.acknowledge(message)
+        if any(map(is_encrypted_batch, batch)):
+            return False
+    return True
+
+
 def load(db, args):
     token = args.token_file and Path(args.token_file).read_text().strip()
     client = connect(args, token)
@@ -337,16 +381,14 @@ def load(db, args):
         with without_client_log():
             topics, owners, register = find_topics(client, args, token)
         ends = last_positions(client, subscribe, topics) if args.once else None
-        consumer = subscribe(topics, batch_receive_policy=pulsar.ConsumerBatchReceivePolicy(1000, 10 << 20, 1000))
-        batches = (until_now(client, consumer, ends) if args.once
-                   else until_changed(consumer, register, args.token_file, token))
-        for batch in batches:
-            if batch:
-                store(db, batch, owners, retry=not args.once)
-            for message in batch:
-                consumer.acknowledge(message)
-        if args.once:  # a hub does not warn of the readings that wait for the next run
+        is_done = False
+        while not is_done:
+            consumer = subscribe(topics, receiver_queue_size=QUEUE_SIZE)
+            batches = (until_now(client, consumer, ends) if args.once
+                       else until_changed(consumer, register, args.token_file, token))
+            is_done = store_all(db, consumer, batches, owners, retry=not args.once)
             consumer.close()
+        if args.once:  # a hub does not warn of the readings that wait for the next run
             subscribe(topics, properties={"wayside.finished": "true"}).close()
     finally:
         client.close()

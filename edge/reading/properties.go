@@ -9,6 +9,7 @@ import (
 // The properties that an uplink gives a reading.
 const (
 	IDProperty      = "wayside"         // see ParseID
+	InputProperty   = "wayside.input"   // see ParseInput
 	AlteredProperty = "wayside.altered" // see HasUnverifiedTime
 )
 
@@ -25,6 +26,12 @@ func ParseID(id string) (lineage string, index int64, ok bool) {
 	}
 
 	return lineage, int64(n), true
+}
+
+// ParseInput splits a value of InputProperty, which only the result of a rule has. id is the same whenever that result
+// is computed. isRestored marks a window that can lack readings which an earlier result with that id covers.
+func ParseInput(value string) (id string, isRestored bool) {
+	return strings.CutSuffix(value, ":restored")
 }
 
 func isWord(s string) bool {

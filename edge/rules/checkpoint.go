@@ -34,6 +34,9 @@ type state struct {
 	// RestoredEnd is set from a restore or a repair of the source until the first input that came after it,
 	// and is the index of that input.
 	RestoredEnd *uint64 `json:",omitempty"`
+	// OnlyRestored is set with RestoredEnd, and lasts until the engine has processed input that came after it. That
+	// input first closes the windows that are due, which therefore still find it set.
+	OnlyRestored bool `json:",omitempty"`
 }
 
 // position is how far a source is processed.
@@ -61,6 +64,7 @@ type sink struct {
 	engine   *engine.Engine
 	cursor   *topic.Consumer // saves the checkpoints; nil once the source is deleted
 	input    *input          // the message that the engine is processing, or nil
+	workerID uint64          // see worker.workerID
 	rejected bool            // input has failed at stageInput
 
 	state
@@ -126,7 +130,7 @@ func (k *sink) skipReplay(reason string) error {
 // Emit implements engine.Sink. If the outputs cannot be published, it sets k.err and keeps them.
 func (k *sink) Emit(out engine.Output) {
 	at := stageOf(&out)
-	o := newOutput(&out, k.input, k.engine.Program())
+	o := newOutput(&out, k.input, k.engine.Program(), k.OnlyRestored)
 	if r := k.engine.Program().Rule(); r.ToMQTT != "" && out.Rejected == "" {
 		o.key = ResultKey(&r, o.key)
 		o.binaryKey = false
@@ -256,6 +260,7 @@ func (k *sink) process(in *input) {
 	}
 
 	k.input = nil
+	k.OnlyRestored = k.OnlyRestored && k.RestoredEnd != nil
 	k.Next = in.Index + 1
 }
 
@@ -300,6 +305,7 @@ func (k *sink) noteRejection(reason string) {
 // subscription.
 func (w *worker) restore(attachment []byte) error {
 	k := &w.sink
+	k.workerID = w.workerID()
 	incarnation := w.source.consumer.Topic().IncarnationID()
 	k.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
 	e := engine.New(w.rule.program)
@@ -356,6 +362,7 @@ func (w *worker) restore(attachment []byte) error {
 	if k.Incarnation != incarnation || newerThanBackup {
 		k.Incarnation = incarnation
 		k.RestoredEnd = &end
+		k.OnlyRestored = true
 		k.unsaved = true
 	}
 

@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"hash/fnv"
 	"strings"
 
 	"wayside/edge"
@@ -13,6 +14,9 @@ import (
 
 // clockTolerance is the change of the clock correction, in ms, that is not worth a checkpoint.
 const clockTolerance = 1000
+
+// originBytes is room for the stored forms of a usual clock.Origin and clock.Input.
+const originBytes = 40
 
 // correction returns the ms to add to the wall clock of an instant. What the broker knows about its clock can change,
 // but a replay needs the same result. So a new correction is checkpointed first, in the field saved of the state. The
@@ -27,7 +31,7 @@ func (w *worker) correction(t clock.Timestamp, saved *int64) int64 {
 	return *saved
 }
 
-// date sets the origin of a message and the times that follow from it. in.Arrival must be set.
+// date sets the origin and the ID of a message, and the times that follow from that. in.Arrival must be set.
 func (w *worker) date(in *input, meta *edge.EntryMetadata) error {
 	origin, hasOrigin := clock.ParseOrigin(in.storedOrigin)
 	if hasOrigin && strings.HasPrefix(meta.Producer, edge.RuleProducerPrefix) {
@@ -39,11 +43,12 @@ func (w *worker) date(in *input, meta *edge.EntryMetadata) error {
 	}
 
 	in.origin = origin
+	in.id = w.identify(in, meta)
 	in.Delay = in.Arrival - origin.Received.Wall
 
 	switch r := w.engine.Program().Rule(); {
 	case r.Window != nil:
-		in.Origin = string(origin.Append(nil))
+		in.Origin = string(in.id.Append(origin.Append(make([]byte, 0, originBytes))))
 	case r.Format == engine.FormatTimed && (origin.Dated || in.EventTime == 0):
 		in.UnverifiedTime = w.m.broker.Clock().IsUnverified(origin.Received)
 	}
@@ -53,6 +58,27 @@ func (w *worker) date(in *input, meta *edge.EntryMetadata) error {
 	}
 
 	return w.sink.err
+}
+
+// identify returns the ID of the output that a message causes. That of another rule's result derives from the same
+// reading, because the copies of a store can give the result itself different indexes.
+func (w *worker) identify(in *input, meta *edge.EntryMetadata) clock.Input {
+	id, hasID := clock.ParseInput(in.storedOrigin)
+	if !hasID || !strings.HasPrefix(meta.Producer, edge.RuleProducerPrefix) {
+		id = clock.Input{Source: meta.Run, Index: in.Index}
+	}
+
+	id.Source += w.sink.workerID
+
+	return id
+}
+
+// workerID returns a number for the rule and its source that is the same in every copy of the store.
+func (w *worker) workerID() uint64 {
+	hash := fnv.New64a()
+	_, _ = hash.Write([]byte(w.source.name + "\x00" + w.sourceName)) // a hash never fails
+
+	return hash.Sum64()
 }
 
 // enterBoot closes the open windows before the first input of another boot, unless the times of both boots are
@@ -76,11 +102,12 @@ func originOfCopy(out *engine.Output, in *input, p *engine.Program) []byte {
 	o := in.origin
 	o.Fixed = o.Fixed || (out.Rejected == "" && p.WritesTime())
 
-	return o.Append(nil)
+	return in.id.Append(o.Append(make([]byte, 0, originBytes)))
 }
 
 // originOfWindow returns the stored origin of a window's output, or nil if an early build has opened the window.
-func originOfWindow(out *engine.Output, p *engine.Program) []byte {
+// isRestored means that all of its input is from before a restore.
+func originOfWindow(out *engine.Output, p *engine.Program, isRestored bool) []byte {
 	o, ok := clock.ParseOrigin([]byte(out.Origin))
 	if !ok {
 		return nil
@@ -99,5 +126,12 @@ func originOfWindow(out *engine.Output, p *engine.Program) []byte {
 		o.Fixed = o.Fixed || o.IsWithin(out.EventTime, out.EventTime+window.Every.Milliseconds())
 	}
 
-	return o.Append(nil)
+	id, hasID := clock.ParseInput([]byte(out.Origin))
+	if !hasID {
+		return o.Append(nil)
+	}
+
+	id.Restored = isRestored
+
+	return id.Append(o.Append(make([]byte, 0, originBytes)))
 }

@@ -32,12 +32,12 @@ type header struct {
 }
 
 // newOutput completes out with the attributes that the engine does not know. in is the message that is
-// being processed; it is not used for the output of a window.
-func newOutput(out *engine.Output, in *input, program *engine.Program) output {
+// being processed; it is not used for the output of a window. isRestored is state.OnlyRestored.
+func newOutput(out *engine.Output, in *input, program *engine.Program, isRestored bool) output {
 	o := inherit(out, in)
 	if out.Window {
 		o.eventTime = out.EventTime
-		o.origin = originOfWindow(out, program)
+		o.origin = originOfWindow(out, program, isRestored)
 	} else {
 		o.eventTime = in.copyTime
 		o.origin = originOfCopy(out, in, program)

@@ -98,6 +98,7 @@ type input struct {
 	properties   []wire.Property // keeps the order and repeated names
 	storedOrigin []byte          // see wire.SingleMessage.Origin
 	origin       clock.Origin    // set by worker.date
+	id           clock.Input     // set by worker.date
 	copyTime     int64           // the event time of a copy, in Unix ms; set by worker.date
 	expiryStart  string          // the edge.ExpiryStartProperty to add to a copy, or ""
 	orderingKey  string

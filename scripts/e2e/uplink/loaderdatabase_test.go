@@ -184,6 +184,60 @@ func TestCloudLoaderStoresEncryptedMessagesAsCiphertext(t *testing.T) {
 	}
 }
 
+func TestCloudLoaderSampleContinuesAfterEncryptedBatches(t *testing.T) {
+	t.Parallel()
+	l := newLoaderOn(t, startLoaderHub(t))
+	p := harness.NewProducer(t, harness.NewClient(t, l.cloud.URL), pulsar.ProducerOptions{
+		Topic: l.namespace + "/readings", BatchingMaxMessages: 1000, BatchingMaxPublishDelay: time.Hour,
+		Encryption: &pulsar.ProducerEncryptionInfo{
+			KeyReader: crypto.NewFileKeyReader(writePublicKey(t), ""),
+			Keys:      []string{"key"},
+		},
+	})
+
+	const batches, size = 4, 600
+	for i := range batches * size {
+		l.send(p, i, "encrypted", "21.5")
+		if (i+1)%size == 0 {
+			harness.Must(t, p.FlushWithCtx(t.Context()))
+		}
+	}
+
+	l.publish(sensorMessage("a", "plain", batches*size, time.Now(), "ON"))
+	l.once()
+	if plain, all := l.count("key = 'plain'"), l.count("true"); plain != 1 || all <= batches {
+		t.Errorf("the table has %d rows, of which %d are plain; want each batch and one plain reading", all, plain)
+	}
+
+	harness.Eventually(t, "all messages to be acknowledged", func() bool { return l.backlog() == 0 })
+}
+
+func TestCloudLoaderDiscardsResultsThatAreComputedAgain(t *testing.T) {
+	withBothDatabases(t, func(t *testing.T, kind database) {
+		l := newDatabase(t, kind)
+		l.useCloud(startLoaderHub(t), 0)
+		index := 0
+		publish := func(input, payload string) {
+			m := sensorMessage("pump-7", "mean", index, refillStart, payload)
+			m.Properties["wayside.input"] = input
+			l.publish(m)
+			index++
+		}
+
+		publish("r:0", "copy")
+		publish("r:1", "whole window")
+		l.once()
+
+		publish("r:0", "copy")
+		publish("r:1:restored", "part of the window")
+		publish("r:2", "next window")
+		publish("r:2:restored", "part of the next window")
+		publish("r:3:restored", "window that the original has not closed")
+		l.once()
+		l.wantReadings([]string{"copy", "whole window", "next window", "window that the original has not closed"})
+	})
+}
+
 func TestCloudLoaderWaitsForALostDatabase(t *testing.T) {
 	t.Parallel()
 	l := newLoader(t, postgreSQL)

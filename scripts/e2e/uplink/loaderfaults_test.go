@@ -108,7 +108,7 @@ const limitSQLite = `import itertools, runpy, sqlite3, sys
 sys.argv.pop(0)
 db = sqlite3.connect(sys.argv[1])
 with db:
-    db.executemany("INSERT INTO readings VALUES (?1, '', 'pump-7', 'l', ?1, ?1, 'room-' || (?1 % 30), '1', 0)",
+    db.executemany("INSERT INTO readings VALUES (?1, '', 'pump-7', 'l', ?1, ?1, 'room-' || (?1 % 30), '1', 0, NULL)",
                    zip(range(100_000)))
     db.executemany("INSERT INTO gaps VALUES (?1, 'pump-7', ?2, 'l', ?1, ?1 + 5, 6, ?1, '{}')",
                    zip(range(900, 90_001, 900), itertools.cycle(["full", "restored"])))

@@ -173,9 +173,23 @@ func (s *source) originID(m *message) string {
 	return lineage + "." + strconv.FormatUint(run, 36) + ":" + strconv.FormatUint(m.index(), 10)
 }
 
+func (m *message) isResult() bool {
+	return bytes.HasPrefix(m.header.ProducerName, []byte(edge.RuleProducerPrefix))
+}
+
+// input returns the ID that a rule has given m. A result that is computed again after a restore gets another originID,
+// but the same input.
+func (m *message) input() (clock.Input, bool) {
+	if !m.isResult() {
+		return clock.Input{}, false
+	}
+
+	return clock.ParseInput(m.Origin)
+}
+
 // origin returns how the times of m depend on the gateway's clock, and its event time before the correction.
 func (m *message) origin() (clock.Origin, int64) {
-	isResult := bytes.HasPrefix(m.header.ProducerName, []byte(edge.RuleProducerPrefix))
+	isResult := m.isResult()
 	if o, ok := clock.ParseOrigin(m.Origin); ok && isResult {
 		return o, m.EventTime
 	}
@@ -195,6 +209,7 @@ func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Proper
 	m.altered = 0
 
 	eventTime, unverified := s.link.broker.Clock().EventTime(m.origin())
+	input, hasInput := m.input()
 	m.EventTime = eventTime
 	m.Origin = nil // it means nothing on another machine
 	m.altered.addIf(unverified, api.AlteredUnverifiedTime)
@@ -208,6 +223,9 @@ func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Proper
 	provenance := s.Route.Provenance
 	if provenance != route.ProvenanceNone {
 		m.setProperty(originProperty, s.originID(m))
+		if hasInput {
+			m.setProperty("wayside.input", input.String())
+		}
 	}
 
 	if s.Route.AddsEdge() {

@@ -13,6 +13,9 @@ const maxBatchRows = 2000
 type batch struct {
 	id, hash, edge, lineage, index, time, key, payload, unverifiedTime, repaired array
 
+	input, isRestored array
+	inputs            map[string]bool
+
 	readings int
 	gaps     []gapRow
 	bytes    int
@@ -27,10 +30,25 @@ func (b *batch) addGap(row gapRow) {
 	b.bytes += len(row.record)
 }
 
-// addReading copies row.
+// addReading copies row, unless that is a restored window whose result the batch has already.
 func (b *batch) addReading(row *readingRow) {
 	const postgresEpoch = 946_684_800_000 // the start of the year 2000, in Unix ms
 
+	if row.input != nil {
+		if row.isRestored && b.inputs[*row.input] {
+			return
+		}
+
+		if b.inputs == nil {
+			b.inputs = map[string]bool{}
+		}
+
+		b.inputs[*row.input] = true
+	}
+
+	b.input.addText(row.input)
+	b.isRestored.addBool(row.isRestored)
+	b.unverifiedTime.addBool(row.unverifiedTime)
 	b.id.addText(&row.id)
 	b.hash.add(row.hash[:])
 	b.edge.addText(row.edge)
@@ -45,12 +63,6 @@ func (b *batch) addReading(row *readingRow) {
 		b.index.addInt(row.index)
 	}
 
-	if row.unverifiedTime {
-		b.unverifiedTime.add([]byte{1})
-	} else {
-		b.unverifiedTime.add([]byte{0})
-	}
-
 	if row.repaired == nil {
 		b.repaired.addNull()
 	} else {
@@ -59,20 +71,24 @@ func (b *batch) addReading(row *readingRow) {
 
 	b.readings++
 	b.bytes += len(row.id) + len(row.key) + len(row.payload) + len(row.repaired)
-	for _, name := range []*string{row.edge, row.lineage} {
+	for _, name := range []*string{row.edge, row.lineage, row.input} {
 		if name != nil {
 			b.bytes += len(*name)
 		}
 	}
 }
 
+// insertReadings discards a repeat of an ID or of a rule's result. The result of a restored window is a repeat even if
+// its payload differs.
 const insertReadings = `
-INSERT INTO readings (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired)
+INSERT INTO readings (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired, input)
 SELECT id, hash, edge, lineage, idx, time, key, payload, unverified_time,
-  CASE WHEN repaired IS NOT NULL THEN jsonb_or_null(repaired) END
+  CASE WHEN repaired IS NOT NULL THEN jsonb_or_null(repaired) END, input
 FROM unnest($1::text[], $2::bytea[], $3::text[], $4::text[], $5::bigint[], $6::timestamptz[], $7::text[], $8::bytea[],
-  $9::boolean[], $10::bytea[]) AS batch (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired)
-ON CONFLICT (id, hash) DO NOTHING`
+  $9::boolean[], $10::bytea[], $11::text[], $12::boolean[])
+  AS batch (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired, input, is_restored)
+WHERE NOT is_restored OR (SELECT true FROM readings WHERE input = batch.input LIMIT 1) IS NULL
+ON CONFLICT DO NOTHING`
 
 // parameters returns those of insertReadings, in the binary format. The batch must have a reading.
 func (b *batch) parameters() [][]byte {
@@ -83,6 +99,7 @@ func (b *batch) parameters() [][]byte {
 		b.lineage.finish(pgtype.TextOID, n), b.index.finish(pgtype.Int8OID, n), b.time.finish(pgtype.TimestamptzOID, n),
 		b.key.finish(pgtype.TextOID, n), b.payload.finish(pgtype.ByteaOID, n),
 		b.unverifiedTime.finish(pgtype.BoolOID, n), b.repaired.finish(pgtype.ByteaOID, n),
+		b.input.finish(pgtype.TextOID, n), b.isRestored.finish(pgtype.BoolOID, n),
 	}
 }
 
@@ -104,6 +121,14 @@ func (a *array) addNull() { a.addLength(-1) }
 func (a *array) add(value []byte) {
 	a.addLength(int32(len(value)))
 	*a = append(*a, value...)
+}
+
+func (a *array) addBool(value bool) {
+	if value {
+		a.add([]byte{1})
+	} else {
+		a.add([]byte{0})
+	}
 }
 
 func (a *array) addInt(value int64) {

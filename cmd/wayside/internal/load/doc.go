@@ -3,11 +3,11 @@
 // [Run] keeps these invariants:
 //
 //  1. An entry is acknowledged only after the commit of its rows, and a chunk only with its whole message. The
-//     primary key discards repeats.
+//     primary key discards repeats, and the column input those of the results of rules.
 //  2. The same transaction saves the position of each partition. It fails if the database has another position than
 //     the last commit left, as after a restore.
 //  3. A subscription that is ahead of the database is moved back. If the cloud has deleted entries in between, a row in
-//     gaps is committed first.
+//     gaps is committed first. If the cloud has no entry that could show this, the next reading is checked.
 //  4. A subscription is never moved forward, because a restored hub can reuse message IDs.
 //  5. Memory holds one entry, one batch of rows and the chunks of incomplete messages, each with a limit in bytes.
 //

@@ -133,8 +133,10 @@ type readingRow struct {
 	key            string
 	payload        []byte
 	unverifiedTime bool
-	repaired       []byte // JSON, or nil
+	repaired       []byte  // JSON, or nil
+	input          *string // the ID of a rule's result, or nil
 
+	isRestored bool // see reading.ParseInput
 	isUnparsed bool // see Status.Unparsed
 }
 
@@ -156,6 +158,12 @@ func readingOf(m *message) readingRow {
 			row.lineage = new(storable(lineage))
 			row.index = index
 		}
+	}
+
+	if input := m.property(reading.InputProperty); input != nil && row.lineage != nil {
+		id, isRestored := reading.ParseInput(*input)
+		row.input = new(storable(id))
+		row.isRestored = isRestored
 	}
 
 	if m.gateway != "" {

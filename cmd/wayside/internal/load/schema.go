@@ -25,7 +25,8 @@ CREATE TABLE IF NOT EXISTS gaps (
 // addPositions completes the schema. writer is the ID of the transaction that has saved a position. In a database that
 // was restored from a dump, it differs from the row's xmin.
 const addPositions = `
-ALTER TABLE readings ADD COLUMN IF NOT EXISTS repaired jsonb;
+ALTER TABLE readings ADD COLUMN IF NOT EXISTS repaired jsonb, ADD COLUMN IF NOT EXISTS input text;
+CREATE UNIQUE INDEX IF NOT EXISTS readings_by_input ON readings (input, hash) WHERE input IS NOT NULL;
 CREATE TABLE IF NOT EXISTS load_positions (
   source text, subscription text, topic text, ledger bigint NOT NULL, entry bigint NOT NULL, checksum bigint NOT NULL,
   writer bigint NOT NULL DEFAULT txid_current(), PRIMARY KEY (source, subscription, topic));
@@ -53,7 +54,7 @@ SELECT quote_ident(current_user),
   (SELECT relowner::regrole FROM pg_class WHERE oid = to_regclass('readings')),
   to_regclass('readings') IS NOT NULL AND to_regclass('gaps') IS NOT NULL,
   to_regclass('load_positions') IS NOT NULL
-    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('readings') AND attname = 'repaired'),
+    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('readings') AND attname = 'input'),
   current_setting('synchronous_commit'), quote_ident(coalesce(current_schema, 'public'))`
 
 // checkPrivileges fails unless the role may do all that a loader does.

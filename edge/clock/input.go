@@ -1,0 +1,49 @@
+package clock
+
+import (
+	"encoding/binary"
+	"strconv"
+
+	"wayside/edge/varint"
+)
+
+// Input identifies the result of a rule by the reading that has caused it. For a window, that is its first one. A
+// reading causes at most one result of a rule, so every copy of a store gives a result the same Input, wherever it
+// stores it. A rule stores the Input after the Origin.
+type Input struct {
+	Source uint64 // combines the run of the reading's entry with each worker that it has passed
+	Index  uint64 // of the reading in its topic
+	// Restored means that a restored store has closed the window without new input. If the original has closed it too,
+	// its result covers at least the same readings.
+	Restored bool
+}
+
+// Append appends the stored form of in: Source as 8 bytes, little-endian, Index as a varint, and the flag Restored.
+func (in Input) Append(b []byte) []byte {
+	b = binary.LittleEndian.AppendUint64(b, in.Source)
+	return appendFlag(binary.AppendUvarint(b, in.Index), in.Restored)
+}
+
+// ParseInput returns the Input that follows the stored form of an Origin in b. It returns false if there is none.
+func ParseInput(b []byte) (Input, bool) {
+	o, ok := ParseOrigin(b)
+	if !ok {
+		return Input{}, false
+	}
+
+	var buffer [32]byte
+	d := varint.Decoder{Rest: b[min(len(o.Append(buffer[:0])), len(b)):]}
+	in := Input{Source: d.Fixed64(), Index: d.Uint(), Restored: d.Int() != 0}
+
+	return in, !d.Failed()
+}
+
+// String returns the value of the property wayside.input: SOURCE:INDEX, followed by ":restored" if that applies.
+func (in Input) String() string {
+	text := strconv.FormatUint(in.Source, 36) + ":" + strconv.FormatUint(in.Index, 10)
+	if in.Restored {
+		text += ":restored"
+	}
+
+	return text
+}
