@@ -49,8 +49,8 @@ CREATE INDEX IF NOT EXISTS readings_by_sensor ON readings (edge, key, time DESC)
 CREATE TABLE IF NOT EXISTS gaps (id PRIMARY KEY, edge, reason, lineage, first, last, messages, time, record);
 """
 
-# A restored gateway computes some results of rules again, with the same input. A window can then lack readings, so it is
-# a repeat even if its payload differs.
+# A restored gateway computes some results of rules again, with the same input. A window can then lack readings, so
+# it is a repeat even if its payload differs.
 INSERT_READING = """
 INSERT OR IGNORE INTO readings SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10
 WHERE NOT (?11 AND EXISTS (SELECT 1 FROM readings WHERE input = ?10))

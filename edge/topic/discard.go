@@ -24,7 +24,8 @@ func (ss *SubscriptionSet) Discard(
 	s.mu.Unlock()
 
 	var refusal error
-	err = s.eachUnacked(ctx, edge.Range{First: edge.Earliest, Last: ss.topic.Ledgers().End()}, func(e *edge.Entry) bool {
+	all := edge.Range{First: edge.Earliest, Last: ss.topic.Ledgers().End()}
+	err = s.eachUnacked(ctx, all, func(e *edge.Entry) bool {
 		if !match(e) {
 			return !hasBookmark
 		}

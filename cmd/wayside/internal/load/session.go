@@ -34,7 +34,7 @@ type position struct {
 	checksum uint32 // of the entry, or 0 if that is unknown; without an entry, 0 or uncheckedMark
 }
 
-// uncheckedMark means that the cloud can have deleted readings before a position, and had none with which to check that.
+// uncheckedMark means that the cloud can have deleted readings before a position, and had none left to check.
 const uncheckedMark = 1
 
 func (p position) isUnchecked() bool { return p.Entry < 0 && p.checksum == uncheckedMark }
