@@ -50,9 +50,9 @@ func TestRestoreOfARunningGatewayRepeatsNoCommandForPulsarOrKafka(t *testing.T) 
 		"--kafka", anyPort)
 
 	b := serve(t, dir, settings...)
+	newConsumer(t, b.client(), "readings", "relay").Close()
 	b.produce("readings", "first")
 	b.consumeAsGroup("first")
-	createSubscription(t, b, "readings", "relay")
 	b.awaitDownlink(0)
 	cloud.produce("commands", "toggle")
 	cloud.produce("commands", "state", "--property", "mqtt.retain=1")
@@ -74,8 +74,8 @@ func TestRestoreOfARunningGatewayRepeatsNoCommandForPulsarOrKafka(t *testing.T) 
 		}
 
 		relay := newConsumer(t, b.client(), "readings", "relay")
-		if got := receive(t, relay, len(want)); !slices.Equal(got, want) {
-			t.Errorf("%s: the Pulsar consumer has received %q, want %q", name, got, want)
+		if got := receive(t, relay, 1+len(want)); !slices.Equal(got[1:], want) {
+			t.Errorf("%s: the Pulsar consumer has received %q, want first and %q", name, got, want)
 		}
 
 		relay.Close()
