@@ -135,6 +135,30 @@ func TestBuiltTelegrafChangesNoValue(t *testing.T) {
 	}
 }
 
+// A hub that commit 61c84127 has set up has a rule with select, whose results end with their value.
+func TestBuiltTelegrafStoresResultsWithoutAnIndex(t *testing.T) {
+	h := startHub(t,
+		`rules=[{name: timed, mqtt: "site/#", to_mqtt: "timed/{key}", select: "{time: event_time, value: value}"}]`)
+	db := startInfluxDB(t)
+	startTelegraf(t, h, db)
+	send := startSensor(t, h)
+
+	readings := []reading{
+		{payload: `{"celsius":1,"index":3}`, fields: fields{"value_celsius": 1.0, "value_index": 3.0}},
+		{payload: `[{"celsius":1,"index":3}]`, fields: fields{"value_0_celsius": 1.0, "value_0_index": 3.0}},
+		{payload: `61.5`, fields: fields{"value": 61.5}},
+	}
+	for n, r := range readings {
+		topic := "home/" + strconv.Itoa(n)
+		send(topic, r.payload)
+		db.awaitPoint(topic)
+
+		if point := db.points(topic)[0]; !maps.Equal(point, r.fields) {
+			t.Errorf("%s is %v, want %v", r.payload, point, r.fields)
+		}
+	}
+}
+
 func TestBuiltTelegrafKeepsReadingsUntilInfluxDBAcceptsItsLogin(t *testing.T) {
 	h := startHub(t)
 	db := startInfluxDB(t)
