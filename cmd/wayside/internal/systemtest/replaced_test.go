@@ -218,6 +218,7 @@ func TestReadingsThatArriveDuringABackupKeepTheirIDs(t *testing.T) {
 		run(t, "", "backup", archive, "--data", dir).want(t, exit.OK, anything, anything)
 		stopSensor()
 		sending.Wait()
+		sensor.Close() // it would keep reconnecting to the stopped broker
 		run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, anything, anything)
 		b.stop()
 
