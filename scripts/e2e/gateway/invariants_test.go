@@ -319,6 +319,7 @@ func (s *site) checkRecovery(steps []step) {
 	if s.restores.Load() > 0 { // checkRepeats has compared them with the duplicates
 		incidents = append(incidents, "rule_results_repeated", "uplink_possible_duplicates")
 		incidents = append(incidents, "downlink_position_unknown") // a link fault can lose the last acknowledgements
+		incidents = append(incidents, "commands_discarded")        // the backup can have unacknowledged commands
 	}
 
 	if slices.ContainsFunc(steps, func(st step) bool { return strings.Contains(st.name, "edit") }) {
