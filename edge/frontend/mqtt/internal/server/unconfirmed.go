@@ -18,6 +18,9 @@ import (
 //   - Those with QoS 0 must not be repeated. They are lost if the connection has failed, as are those that the store
 //     could not keep.
 //   - The rest is a notice: commands that have probably arrived or were replaced, and the deliveries to loggers.
+//
+// A sensor that has returned with a new client ID has two connections until the dead one ends. So while another client
+// with the same user and filter may have a command, it waits only for the client ID, and is a notice.
 
 // unconfirmedCommands describes the commands that may be lost if a connection ends now.
 type unconfirmedCommands struct {
@@ -40,19 +43,38 @@ type unconfirmedDelivery struct {
 
 // noteReceivers records the direct deliveries of a command that has just been routed, except those to loggers.
 func (w *waitingCommand) noteReceivers(got receivers) {
-	seen := map[*session]bool{}
+	sensors := map[*session]*subscription{}
 	for _, sub := range got.direct {
-		if seen[sub.session] || sub.filter == "#" || got.haveNarrower(sub.filter) {
-			continue
-		}
-
-		seen[sub.session] = true
-		if sub.For(w.msg).QoS > 0 {
-			w.awaitAcknowledgement(sub)
-		} else {
-			sub.session.conn.out.commands.unkept++
+		if sensors[sub.session] == nil && sub.filter != "#" && !got.haveNarrower(sub.filter) {
+			sensors[sub.session] = sub
+			w.addHolder(sub)
 		}
 	}
+
+	for sess, sub := range sensors {
+		if sub.For(w.msg).QoS > 0 {
+			w.awaitAcknowledgement(sub)
+		} else if w.holders[sub.readerLocked()] == 1 {
+			sess.conn.out.commands.unkept++
+		}
+	}
+}
+
+// addHolder records a direct delivery in w.holders.
+func (w *waitingCommand) addHolder(sub *subscription) {
+	if w.holders == nil {
+		w.holders = map[reader]int{}
+	}
+
+	w.holders[sub.readerLocked()]++
+}
+
+// readerLocked returns the reader of the session, with the filter.
+func (sub *subscription) readerLocked() reader {
+	r := sub.session.readerLocked()
+	r.Filter = sub.filter
+
+	return r
 }
 
 // awaitAcknowledgement keeps the command until the subscriber has acknowledged it, or its connection has ended.
@@ -67,17 +89,18 @@ func (w *waitingCommand) awaitAcknowledgement(sub *subscription) {
 		out.commands.byPacketID = map[uint16]*waitingCommand{}
 	}
 
-	d := &unconfirmedDelivery{reader: sub.session.readerLocked(), mayRepeat: sub.For(w.msg).QoS == 1 && !w.isRepeated}
-	d.reader.Filter = sub.filter
-	w.unconfirmed[out] = d
+	mayRepeat := sub.For(w.msg).QoS == 1 && !w.isRepeated
+	w.unconfirmed[out] = &unconfirmedDelivery{reader: sub.readerLocked(), mayRepeat: mayRepeat}
 	out.commands.kept[w] = struct{}{}
 }
 
 // abandonDeliveries tells the connections that have not acknowledged the command that it cannot be kept.
 func (w *waitingCommand) abandonDeliveries() {
-	for out := range w.unconfirmed {
+	for out, d := range w.unconfirmed {
 		w.release(out)
-		out.commands.unkept++
+		if w.holders[d.reader] == 1 {
+			out.commands.unkept++
+		}
 	}
 }
 
@@ -141,6 +164,14 @@ func (w *connWriter) confirmCommandsLocked() {
 	w.commands = unconfirmedCommands{}
 }
 
+// releaseSentCommandsLocked must be called for a DISCONNECT. The commands that were sent before it have probably
+// arrived: a client can act on one and disconnect before its library acknowledges it.
+func (w *connWriter) releaseSentCommandsLocked() {
+	for _, kept := range w.commands.byPacketID {
+		w.releaseCommandLocked(kept)
+	}
+}
+
 // endCommandsLocked handles the unconfirmed commands of a connection that has ended. reason is that of closeLocked.
 func (w *connWriter) endCommandsLocked(reason error) {
 	const text = "an MQTT connection has ended before its client confirmed commands from the cloud"
@@ -151,8 +182,9 @@ func (w *connWriter) endCommandsLocked(reason error) {
 	}
 
 	for kept := range u.kept {
-		u.count--
-		s.commands.takeBackLocked(kept, w)
+		if s.commands.takeBackLocked(kept, w) {
+			u.count--
+		}
 	}
 
 	client := abbreviate(w.session.shownID())
@@ -172,27 +204,35 @@ func (w *connWriter) endCommandsLocked(reason error) {
 }
 
 // takeBackLocked lets a command wait for the client whose connection has ended without acknowledging it, or counts it
-// if it must not be repeated.
-func (cs *commandStore) takeBackLocked(w *waitingCommand, out *connWriter) {
+// if it must not be repeated. It returns false if another client may have it, so that no loss will be reported.
+func (cs *commandStore) takeBackLocked(w *waitingCommand, out *connWriter) (isLastHolder bool) {
 	d := w.unconfirmed[out]
+	w.holders[d.reader]--
+	isLastHolder = w.holders[d.reader] == 0
+
 	if !d.mayRepeat {
-		cs.srv.countLostLocked(w.msg, "its connection has ended without an acknowledgement, and it cannot be resent")
+		if isLastHolder {
+			cs.srv.countLostLocked(w.msg, "its connection has ended without an acknowledgement; it cannot be resent")
+		}
+
 		out.releaseCommandLocked(w)
 
-		return
+		return isLastHolder
 	}
 
-	if !slices.Contains(w.Awaited, d.reader) {
+	w.Served = w.Served && !isLastHolder
+	if isLastHolder && !slices.Contains(w.Awaited, d.reader) {
 		w.Awaited = append(w.Awaited, d.reader)
 	}
 
 	key := out.session.clientKey()
 	w.Absent = append(w.Absent, key)
 	w.Clients = slices.DeleteFunc(w.Clients, func(other uint32) bool { return other == key })
-	w.Served = false
 	w.Deadline = (cs.now() + commandWait).Milliseconds()
 	w.isRepeated = true
 	w.unsaved = true
 	out.releaseCommandLocked(w)
 	cs.saveEarlyLocked()
+
+	return isLastHolder
 }

@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -114,4 +115,69 @@ func TestLaterMessageReplacesAnUnacknowledgedCommand(t *testing.T) {
 	s.receiveOnly(s.plug(1), s.off("plug/power"))
 	s.want(0, api.Drops{})
 	s.b.wantUnconfirmedCommands(1)
+}
+
+// A sensor with a random client ID has two connections until the keep-alive of the dead one ends.
+func TestDeadConnectionOfASensorThatHasReturnedRepeatsAndLosesNothing(t *testing.T) {
+	t.Parallel()
+
+	for qos := range byte(3) {
+		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
+			s := startCommandSite(t)
+			s.plug(qos)
+			returned := s.subscriber("plug/+", qos)
+			s.commandAt(s.now(), map[string]string{"mqtt.qos": "2"}, s.off("plug/power"))
+			returned.Receive()
+			returned.Ping()
+
+			s.connect(s.clean("plug")) // ends the dead connection
+			s.receiveOnly(s.subscriber("plug/+", qos))
+			s.pass(11 * time.Minute)
+			s.want(0, api.Drops{})
+			s.b.wantUnconfirmedCommands(1)
+		})
+	}
+}
+
+func TestUnacknowledgedCommandWaitsForEachSensorOfAGroup(t *testing.T) {
+	s := startCommandSite(t)
+	s.plug(1)
+	other := s.subscriber("plug/+", 1)
+	s.command(s.off("plug/power"))
+	s.receiveOnly(other, s.off("plug/power"))
+
+	s.receiveOnly(s.plug(1), s.off("plug/power"))
+	s.want(0, api.Drops{})
+}
+
+func TestCommandWaitsIfAllConnectionsOfASensorAreDead(t *testing.T) {
+	s := startCommandSite(t)
+	s.plug(1)
+	s.connect(s.clean("second")).Subscribe(s.topic("plug/+"), 1)
+	s.command(s.off("plug/power"))
+	s.connect(s.clean("plug"))
+	s.connect(s.clean("second"))
+
+	s.receiveOnly(s.subscriber("plug/+", 1), s.off("plug/power"))
+	s.want(0, api.Drops{})
+}
+
+// Paho for Python acknowledges after its callback, so a script that disconnects there never does.
+func TestCommandIsNotRepeatedAfterADisconnect(t *testing.T) {
+	t.Parallel()
+
+	for _, qos := range []byte{1, 2} {
+		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
+			s := startCommandSite(t)
+			script := s.plug(qos)
+			s.commandAt(s.now(), map[string]string{"mqtt.qos": "2"}, s.off("plug/power"))
+			script.Expect(PUBLISH)
+			script.Disconnect()
+			s.b.eventually("the disconnection", func() bool { return s.b.server.Stats().Connections == 0 })
+
+			s.receiveOnly(s.plug(qos))
+			s.want(0, api.Drops{})
+			s.b.wantUnconfirmedCommands(1)
+		})
+	}
 }

@@ -73,7 +73,8 @@ type waitingCommand struct {
 
 	hasRecord   bool
 	unconfirmed map[*connWriter]*unconfirmedDelivery
-	isRepeated  bool // a connection has ended without acknowledging it
+	holders     map[reader]int // the direct deliveries to sensors, except those that have failed
+	isRepeated  bool           // a connection has ended without acknowledging it
 }
 
 // isAwaited reports whether the command still has to be delivered to a subscriber.
@@ -255,7 +256,7 @@ func (cs *commandStore) waitLocked(m *message.Message, src source, got receivers
 }
 
 func (w *waitingCommand) size() int64 {
-	lists := awaitedReaderBytes*len(w.Awaited) + unconfirmedDeliveryBytes*len(w.unconfirmed) +
+	lists := awaitedReaderBytes*len(w.Awaited) + unconfirmedDeliveryBytes*(len(w.unconfirmed)+len(w.holders)) +
 		clientKeyBytes*(len(w.Clients)+len(w.Absent))
 	return waitingCommandBytes + w.msg.Size() + int64(len(w.msg.Topic)+lists)
 }
@@ -379,6 +380,7 @@ func (w *waitingCommand) offerLocked(sub *subscription) bool {
 		sess.deliverOwnLocked(sub.deliveryOf(w.msg))
 		w.Clients = append(w.Clients, key)
 		if !isLogger && sub.isDirect(w.msg) && sub.For(w.msg).QoS > 0 {
+			w.addHolder(sub)
 			w.awaitAcknowledgement(sub)
 		}
 	}
