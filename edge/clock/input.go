@@ -11,7 +11,7 @@ import (
 // reading causes at most one result of a rule, so every copy of a store gives a result the same Input, wherever it
 // stores it. A rule stores the Input after the Origin.
 type Input struct {
-	Source uint64 // combines the run of the reading's entry with each worker that it has passed
+	Source uint64 // combines the reading's run and its topic's lineage with each worker that it has passed
 	Index  uint64 // of the reading in its topic
 	// Restored means that a restored store has closed the window without new input. If the original has closed it too,
 	// its result covers at least the same readings.

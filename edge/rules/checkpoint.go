@@ -58,14 +58,15 @@ func (s *state) done() edge.Position {
 
 // sink is the engine.Sink of a worker. It publishes the engine's outputs, and saves its checkpoints with the state.
 type sink struct {
-	m        *Manager
-	log      *slog.Logger
-	counters *counters
-	engine   *engine.Engine
-	cursor   *topic.Consumer // saves the checkpoints; nil once the source is deleted
-	input    *input          // the message that the engine is processing, or nil
-	workerID uint64          // see worker.workerID
-	rejected bool            // input has failed at stageInput
+	m         *Manager
+	log       *slog.Logger
+	counters  *counters
+	engine    *engine.Engine
+	cursor    *topic.Consumer // saves the checkpoints; nil once the source is deleted
+	input     *input          // the message that the engine is processing, or nil
+	workerID  uint64          // see worker.workerID
+	lineageID uint64          // separates the source from a deleted one, whose indexes it repeats
+	rejected  bool            // input has failed at stageInput
 
 	state
 	since      changes
@@ -307,6 +308,7 @@ func (w *worker) restore(attachment []byte) error {
 	k := &w.sink
 	k.workerID = w.workerID()
 	incarnation := w.source.consumer.Topic().IncarnationID()
+	k.lineageID = hashOf(edge.Lineage(incarnation))
 	k.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
 	e := engine.New(w.rule.program)
 	header, saved, _ := bytes.Cut(attachment, []byte{'\n'})

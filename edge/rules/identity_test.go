@@ -77,3 +77,23 @@ func TestRestoredWindowIsMarkedUnlessItHasNewInput(t *testing.T) {
 		}
 	}
 }
+
+func TestResultsOfASourceThatIsCreatedAgainHaveNewIDs(t *testing.T) {
+	t.Parallel()
+
+	for _, rule := range []engine.Rule{copyAll, sums} {
+		h := startHarness(t, rule)
+		h.publish("in", "1")
+		h.processed(1)
+		h.check(h.broker.Delete(t.Context(), h.name("in"), true))
+		h.expect("out", "1")
+		h.publish("in", "1") // has the same run and index
+		h.processed(2)
+		h.advance(2 * time.Minute)
+		h.expect("out", "1", "1")
+
+		if ids := h.inputs("out"); ids[0] == ids[1] {
+			t.Errorf("both results have the ID %s", ids[0])
+		}
+	}
+}

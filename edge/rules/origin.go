@@ -65,7 +65,7 @@ func (w *worker) date(in *input, meta *edge.EntryMetadata) error {
 func (w *worker) identify(in *input, meta *edge.EntryMetadata) clock.Input {
 	id, hasID := clock.ParseInput(in.storedOrigin)
 	if !hasID || !strings.HasPrefix(meta.Producer, edge.RuleProducerPrefix) {
-		id = clock.Input{Source: meta.Run, Index: in.Index}
+		id = clock.Input{Source: meta.Run + w.sink.lineageID, Index: in.Index}
 	}
 
 	id.Source += w.sink.workerID
@@ -74,9 +74,11 @@ func (w *worker) identify(in *input, meta *edge.EntryMetadata) clock.Input {
 }
 
 // workerID returns a number for the rule and its source that is the same in every copy of the store.
-func (w *worker) workerID() uint64 {
+func (w *worker) workerID() uint64 { return hashOf(w.source.name + "\x00" + w.sourceName) }
+
+func hashOf(text string) uint64 {
 	hash := fnv.New64a()
-	_, _ = hash.Write([]byte(w.source.name + "\x00" + w.sourceName)) // a hash never fails
+	_, _ = hash.Write([]byte(text)) // a hash never fails
 
 	return hash.Sum64()
 }
