@@ -91,9 +91,9 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 }
 
 // TryCredentials connects to the cloud with the current content of the credential files, and looks up the cloud topics
-// that work now. If none does and the content is new, the cloud must accept one of the others. It returns why either
-// side has refused the other or the cloud has refused such a topic, or "". The error says why that is unknown. It
-// blocks, and affects no other connection.
+// that work now. If none does and the content is new, it must not lack the permission for all the others. It returns
+// why either side has refused the other or the cloud has refused such a topic, or "". The error says why that is
+// unknown. It blocks, and affects no other connection.
 func (u *Uplink) TryCredentials(ctx context.Context, isNew bool) (refusal string, err error) {
 	if reason := u.link.BlockedReason(); reason != "" {
 		return "", errors.New(reason)
@@ -111,20 +111,8 @@ func (u *Uplink) TryCredentials(ctx context.Context, isNew bool) (refusal string
 		u.refusedTest.Store(nil)
 	}
 
-	if isLoginOnly := len(topics) == 0 && refusal == "" && err == nil; isLoginOnly && isNew {
-		return u.tryAnyTopic(ctx, others)
-	}
-
-	return refusal, err
-}
-
-// tryAnyTopic is like TryCredentials, but returns a refusal only if the cloud refuses all of the topics.
-func (u *Uplink) tryAnyTopic(ctx context.Context, topics []string) (refusal string, err error) {
-	for _, topic := range topics {
-		refusal, err = u.pool.TryCredentials(ctx, []string{topic})
-		if refusal == "" {
-			break
-		}
+	if isLoginOnly := len(topics) == 0 && refusal == "" && err == nil; isLoginOnly && isNew && len(others) > 0 {
+		return u.pool.TryAnyTopic(ctx, others)
 	}
 
 	return refusal, err

@@ -61,6 +61,29 @@ func (d *Dialer) TryTopics(ctx context.Context, topics []string) (refusal string
 	return "", nil
 }
 
+// TryAnyTopic is like TryTopics, but returns a refusal only if no topic is accepted, and the credentials lack the
+// permission for one. A topic that is missing says nothing about them.
+func (d *Dialer) TryAnyTopic(ctx context.Context, topics []string) (refusal string, err error) {
+	brokers, err := d.OpenBrokerSet(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer brokers.Close()
+
+	for _, topic := range topics {
+		switch _, err := brokers.partitionCount(topic); {
+		case err == nil:
+			return "", nil
+		case Classify(err) == ClassUnreachable:
+			return "", fmt.Errorf("look up topic %s: %s", topic, Describe(err, Accessing))
+		case ErrorOf(err).Code == pulsarpb.ServerError_AuthorizationError:
+			refusal = fmt.Sprintf("topic %s is refused: %s", topic, Describe(err, Accessing))
+		}
+	}
+
+	return refusal, nil
+}
+
 // ListTopics returns the full names of the topics and partitions in a namespace.
 func (d *Dialer) ListTopics(ctx context.Context, namespace string) ([]string, error) {
 	conn, err := d.Handshake(ctx)

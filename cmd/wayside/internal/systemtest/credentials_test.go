@@ -202,6 +202,30 @@ func TestReloadRefusesATokenWithoutPermissionsWhileNoTopicWorks(t *testing.T) {
 	}
 }
 
+func TestReloadAcceptsAGoodTokenWhileTheCloudLacksItsTopics(t *testing.T) {
+	t.Parallel()
+
+	for name, setting := range map[string]string{
+		"route":    "uplink.routes=[{from: a, to: plant/missing/t}]",
+		"downlink": "uplink.downlinks=[{from: no/such/topic, to: commands}]",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cloud := serveWithAuth(t)
+			dir := t.TempDir()
+			token := writeInto(t, dir, "token", tokenFor(t, testSecret, "root", time.Now().AddDate(1, 0, 0)))
+			b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.auth.token_file="+token, setting)...)
+			run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+			cmdtest.Eventually(t, "the cloud refuses the topic", func() bool {
+				return strings.Contains(run(t, "", "status", "--json", "--admin", b.admin).stdout, "uplink_refused")
+			})
+
+			writeInto(t, dir, "token", tokenFor(t, testSecret, "root", time.Now().AddDate(2, 0, 0)))
+			run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "the cloud accepts the new content", "")
+		})
+	}
+}
+
 func TestRefusedTokenStaysRefusedAfterTheConnectionsHaveEnded(t *testing.T) {
 	t.Parallel()
 	cloud := serveWithAuth(t)
