@@ -39,7 +39,8 @@ func TestQoS0IsDeliveredWhenTheHeldPublishBeforeItFails(t *testing.T) {
 	b, s := startScene(t, V5, smallStore(broker.FullHold))
 	b.consume()
 	b.fill(s)
-	sub := s.subscriber("#", 1)
+	sub := s.subscriber("a", 1) // "#" could get the filler, which may not be routed yet
+	sub.Subscribe(s.topic("other"), 1)
 	c := s.client()
 	second := s.message("a", "second", 0)
 	c.Send(withID(s.message("a", "first", 2), 1), second)
