@@ -181,6 +181,7 @@ func withTables(t *testing.T, name string, tables map[string]string) string {
 
 		return m[1] + table
 	})
+
 	for section := range tables {
 		t.Errorf("a comment names the section %q, which %s lacks", section, name)
 	}
