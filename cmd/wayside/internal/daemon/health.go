@@ -47,6 +47,8 @@ type healthChecker struct {
 	routeWatch       *routeWatch
 	newSite          *newSiteWatch // nil without an uplink
 	cloudCredentials *cloudCredentials
+
+	discardedCommands atomic.Int64 // see discardRestoredCommands
 }
 
 func (s *server) newHealthChecker(

@@ -16,7 +16,7 @@ import (
 
 // collectors returns the metrics that the daemon adds to those of the admin server.
 func (s *server) collectors(c core, nw network, up *uplink.Uplink, m monitoring) []metrics.Collector {
-	all := []metrics.Collector{func() any { return readDeviceMetrics(m.checker.disk, nw, m.history, c.activity) }}
+	all := []metrics.Collector{func() any { return readDeviceMetrics(m.checker, nw, m.history, c.activity) }}
 	if up != nil {
 		all = append(all, func() any { return new(up.Status()).Metrics(maxUplinkTopics) })
 	}
@@ -53,11 +53,13 @@ type deviceMetrics struct {
 	Expected    int           `metric:"wayside_sensors_expected" help:"Sensors that have matched an entry of the expect setting."`
 	Silent      int           `metric:"wayside_sensors_silent" help:"Expected sensors that have missed three reports, plus entries of expect that match no sensor."`
 
+	DiscardedCommands int64 `metric:"wayside_commands_discarded_total" help:"Commands for Pulsar or Kafka consumers that the first start after a restore has discarded."`
+
 	CertificateExpiry *int64 `metric:"wayside_certificate_expiry_timestamp_seconds" help:"Expiry time of the server's TLS certificate, in Unix seconds."`
 }
 
 func readDeviceMetrics(
-	disk *diskMeter, nw network, recorder *history.Recorder, tracker *activity.Tracker,
+	checker *healthChecker, nw network, recorder *history.Recorder, tracker *activity.Tracker,
 ) deviceMetrics {
 	orInf := func(seconds *int64) float64 {
 		if seconds == nil {
@@ -66,7 +68,7 @@ func readDeviceMetrics(
 
 		return float64(*seconds)
 	}
-	dir := disk.status()
+	dir := checker.disk.status()
 	summary := nw.clients.Summary()
 	refused := nw.clients.RefusedByReason()
 	forecast, _ := recorder.Current()
@@ -79,6 +81,7 @@ func readDeviceMetrics(
 	sensors := tracker.Sensors()
 	m.Expected = sensors.Watched
 	m.Silent = sensors.Silent
+	m.DiscardedCommands = checker.discardedCommands.Load()
 	m.LastMessage, _ = tracker.LastMessage()
 
 	for _, reason := range clients.Reasons() {

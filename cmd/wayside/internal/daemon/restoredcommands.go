@@ -31,6 +31,7 @@ func (s *server) discardRestoredCommands(c core, checker *healthChecker) {
 		}
 	}
 
+	checker.discardedCommands.Store(total)
 	checker.addSource(func(edge.Problems) (problems edge.Problems) {
 		problems.AddLoss("commands_discarded", edge.SeverityWarning, total, "command",
 			"for Pulsar or Kafka consumers discarded by a restore, so that none is repeated; "+

@@ -73,6 +73,11 @@ func TestRestoreOfARunningGatewayRepeatsNoCommandForPulsarOrKafka(t *testing.T) 
 			t.Errorf("%s: the status is:\n%s", name, status)
 		}
 
+		discarded := b.metricValue("wayside_commands_discarded_total")
+		if want := map[string]float64{"running": 2}[name]; discarded != want {
+			t.Errorf("%s: the metrics count %v discarded commands, want %v", name, discarded, want)
+		}
+
 		relay := newConsumer(t, b.client(), "readings", "relay")
 		if got := receive(t, relay, 1+len(want)); !slices.Equal(got[1:], want) {
 			t.Errorf("%s: the Pulsar consumer has received %q, want first and %q", name, got, want)
