@@ -22,10 +22,15 @@ CREATE TABLE IF NOT EXISTS gaps (
   messages bigint, time timestamptz NOT NULL, record text NOT NULL);
 `
 
-// addPositions completes the schema. writer is the ID of the transaction that has saved a position. In a database that
-// was restored from a dump, it differs from the row's xmin.
-const addPositions = `
+// addColumns changes no row, but blocks all queries of the table until its commit.
+const addColumns = `
 ALTER TABLE readings ADD COLUMN IF NOT EXISTS repaired jsonb, ADD COLUMN IF NOT EXISTS input text;
+`
+
+// addPositions completes the schema. It reads the table readings once, and blocks only writes meanwhile. writer is the
+// ID of the transaction that has saved a position. In a database that was restored from a dump, it differs from the
+// row's xmin.
+const addPositions = `
 CREATE UNIQUE INDEX IF NOT EXISTS readings_by_input ON readings (input, hash) WHERE input IS NOT NULL;
 CREATE TABLE IF NOT EXISTS load_positions (
   source text, subscription text, topic text, ledger bigint NOT NULL, entry bigint NOT NULL, checksum bigint NOT NULL,
@@ -53,8 +58,7 @@ const inspectSchema = `
 SELECT quote_ident(current_user),
   (SELECT relowner::regrole FROM pg_class WHERE oid = to_regclass('readings')),
   to_regclass('readings') IS NOT NULL AND to_regclass('gaps') IS NOT NULL,
-  to_regclass('load_positions') IS NOT NULL
-    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('readings') AND attname = 'input'),
+  to_regclass('load_positions') IS NOT NULL AND to_regclass('readings_by_input') IS NOT NULL,
   current_setting('synchronous_commit'), quote_ident(coalesce(current_schema, 'public'))`
 
 // checkPrivileges fails unless the role may do all that a loader does.
@@ -92,12 +96,14 @@ func (c *connection) prepare(ctx context.Context) error {
 
 	switch {
 	case !hasReadings:
-		sql += lock + createReadings + addPositions
+		sql += lock + createReadings + addColumns + addPositions
 		grant.SQL = "GRANT USAGE, CREATE ON SCHEMA " + facts[5] + " TO " + grant.Role + ";"
 	case !hasPositions:
+		sql += "BEGIN;" + lock + addColumns + "COMMIT;"
+
 		// The owner of the readings must still be able to dump the database.
 		sql += lock + addPositions + "ALTER TABLE load_positions OWNER TO " + grant.Owner + ";"
-		grant.SQL = strings.Join(strings.Fields(addPositions), " ") + " " + grant.SQL
+		grant.SQL = strings.Join(strings.Fields(addColumns+addPositions), " ") + " " + grant.SQL
 	}
 
 	const insufficientPrivilege = "42501"
