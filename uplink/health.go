@@ -136,7 +136,7 @@ func (s *Status) Problems() edge.Problems {
 		"forwarded with a changed field; the property wayside.altered and wayside status say which")
 	// An alarm can precede NTP after any boot. The broker warns with clock_untrusted if NTP does not come.
 	problems.AddIncident("uplink_messages_altered/time", edge.SeverityInfo, s.incidents.unverified, "message",
-		"forwarded with the mark unverified-time, because NTP had not set the clock")
+		"forwarded with the mark unverified-time, because the clock was wrong, or NTP had not confirmed it")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_possible_duplicates/restore", edge.SeverityInfo, s.incidents.expectedRepeats,

@@ -9,7 +9,7 @@ const (
 	AlteredSchemaVersion    Alteration = iota // the schema version is missing
 	AlteredReservedProperty                   // a property was renamed because the uplink sets it
 	AlteredReplicatedFrom                     // replicated_from is missing
-	AlteredUnverifiedTime                     // the event time is from a clock that NTP had not set
+	AlteredUnverifiedTime                     // the event time is from a clock that was wrong or unconfirmed
 	NumAlterations
 )
 
