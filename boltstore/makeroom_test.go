@@ -1,9 +1,12 @@
 package boltstore
 
 import (
+	"errors"
 	"fmt"
 	"testing"
+	"time"
 
+	"wayside/boltstore/internal/queue"
 	"wayside/edge"
 	"wayside/edge/edgetest"
 )
@@ -62,7 +65,7 @@ func TestMessagesThatPassThroughAFullDiskReplaceNoBacklog(t *testing.T) {
 func runRelease(t *testing.T, s *Store, queued func(), release func()) {
 	must(t, onCommitter(s, func() error {
 		queued()
-		s.committer.callRelease(func(edge.Release) bool { release(); return true }, edge.DropOldest)
+		s.committer.callRelease(&queue.Batch{}, func(edge.Release) bool { release(); return true }, edge.DropOldest)
 		s.committer.reuseReleased()
 
 		return nil
@@ -125,6 +128,67 @@ func TestReleaseCanOpenALogAndSaveAValueWhileAppendsWait(t *testing.T) {
 
 	if got, want := fmt.Sprint(order), "[gap <nil> append <nil> value <nil>]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// The broker cannot drop from a topic that it is unloading until the log is closed.
+func TestReleaseCanReopenALogThatIsBeingClosed(t *testing.T) {
+	t.Parallel()
+
+	for _, inWaitingBatch := range []bool{false, true} {
+		s := mustOpen(t, withPath(testOptions(t), t.TempDir()))
+		busy := mustOpenLog(t, s, "busy")
+		idle := mustOpenLog(t, s, "idle", "c")
+		state := edge.CursorState{MarkDelete: mustAppend(t, idle, "backlog")[0].Position}
+		idleClosed := make(chan error, 1)
+		busyClosed := make(chan error, 1)
+		appended := make(chan error, 1)
+
+		var cursors map[string]edge.CursorState
+		var err error
+		release := func(edge.Release) bool {
+			var l edge.Log
+			if err = <-idleClosed; err == nil {
+				l, err = s.OpenLog(topicName("idle"), nil)
+			}
+
+			if err == nil {
+				cursors, err = l.Cursors()
+			}
+
+			return true
+		}
+
+		must(t, onCommitter(s, func() error {
+			busy.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("waits")},
+				func(_ edge.Entry, err error) { appended <- err })
+			busy.Close(func(err error) { busyClosed <- err })
+			idle.SaveCursor("c", func() edge.CursorState { return state }, nil)
+			idle.Close(func(err error) { idleClosed <- err })
+
+			var waiting queue.Batch
+			if inWaitingBatch {
+				waiting = s.queue.Take(time.Hour)
+				s.committer.commitOps(queue.Batch{Cursors: waiting.Cursors})
+				waiting.Cursors = nil
+			}
+
+			s.committer.callRelease(&waiting, release, edge.DropOldest)
+			if len(appended)+len(busyClosed) > 0 {
+				t.Error("the append, or the closing behind it, has not waited")
+			}
+
+			s.committer.commitOps(waiting)
+
+			return nil
+		}))
+		must(t, errors.Join(err, <-appended, <-busyClosed))
+
+		if got := cursors["c"].MarkDelete; got != state.MarkDelete {
+			t.Errorf("the reopened log has its cursor at %v, want %v", got, state.MarkDelete)
+		}
+
+		wantTexts(t, mustOpenLog(t, s, "busy"), "waits")
 	}
 }
 

@@ -28,19 +28,22 @@ func (q *Queue) LetTrimsOvertake() {
 	}
 }
 
-// TakeAhead dequeues up to MaxBatchTopics operations, wherever they are in the queue. It calls selects in the order of
-// the queue, with the lock held, and that must select no append. filler, which must do nothing, takes the place of
-// each, because deletions and trims refer to queue indexes.
+// TakeAhead dequeues up to MaxBatchTopics operations, wherever they are in the queue, along with the dirty cursors that
+// piggyback on them. It calls selects in the order of the queue, with the lock held, and that must select no append.
+// An operation that waits for a trim stays. filler, which must do nothing, takes the place of each, because deletions
+// and trims refer to queue indexes.
 func (q *Queue) TakeAhead(selects func(Op) bool, filler Op) (b Batch) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	for i, op := range q.ops {
-		if len(b.Ops) < MaxBatchTopics && selects(op) {
+		if len(b.Ops) < MaxBatchTopics && selects(op) && !q.waitsForTrim(op, q.taken+uint64(i)) {
 			b.Ops = append(b.Ops, op)
 			q.ops[i] = filler
 		}
 	}
+
+	b.Cursors = q.takePiggybacked(b.Ops)
 
 	return b
 }
