@@ -156,7 +156,8 @@ func (v *verifier) checkVolumes() error {
 func (v *verifier) checkCatalog() {
 	root := v.inspection.tree.RootBucket()
 	_ = format.ForEach(root.Bucket(format.BucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
-		if _, err := format.ReadCatalogValue(root, k, stored); err != nil || !format.CatalogValueIntact(k, stored) {
+		_, err := format.ReadCatalogValue(root, k, stored)
+		if err != nil || !format.CatalogValueIntact(k, stored) || format.RestorableLargeValue(root, k, stored) != nil {
 			v.add(Finding{Problem: "a catalog value is damaged", Subject: fmt.Sprintf("%q", k),
 				Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
 		}

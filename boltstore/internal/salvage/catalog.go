@@ -47,6 +47,32 @@ func CatalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 	return fixes
 }
 
+// RestoreLargeValues rewrites the large catalog values of which only the second copy is intact, and returns their keys.
+func RestoreLargeValues(tx *bbolt.Tx) (keys []string, err error) {
+	root := format.RootBucket(tx)
+	values := tx.Bucket(format.BucketCatalog)
+	restorable := map[string][]byte{}
+
+	err = format.ForEach(tx.Bucket(format.BucketCatalogLargeMirror), func(k, _ []byte) {
+		if value := format.RestorableLargeValue(root, k, values.Get(k)); value != nil {
+			restorable[string(k)] = value
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	for key, value := range restorable {
+		if err := format.WriteCatalogValue(tx, []byte(key), value); err != nil {
+			return nil, err
+		}
+
+		keys = append(keys, key)
+	}
+
+	return keys, nil
+}
+
 // pairs iterates over the keys and values of b, without its nested buckets.
 func pairs(b *bbolt.Bucket) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {

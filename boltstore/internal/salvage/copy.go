@@ -52,8 +52,9 @@ func (s *salvager) run(db *bbolt.DB) error {
 		s.report.LostCatalog = !allMirror
 		_, err3 := s.copyRoot(tx, format.BucketCatalogMirror, format.BucketCatalogMirror)
 		_, err4 := s.copyRoot(tx, format.BucketCatalogLarge, format.BucketCatalogLarge)
+		_, err5 := s.copyRoot(tx, format.BucketCatalogLargeMirror, format.BucketCatalogLargeMirror)
 
-		return errors.Join(err1, err2, err3, err4)
+		return errors.Join(err1, err2, err3, err4, err5)
 	})
 	if err == nil {
 		err = db.Update(func(tx *bbolt.Tx) (err error) {
