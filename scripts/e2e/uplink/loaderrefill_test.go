@@ -208,6 +208,77 @@ func TestCloudLoaderListsALossAtTheNextReading(t *testing.T) {
 	}
 }
 
+// The first gateway has lost nothing, so only the index of the second shows what the database lacks.
+func TestCloudLoaderListsALossOfAnotherGateway(t *testing.T) {
+	t.Parallel()
+	l := newRetainingLoader(t, startLoaderHub(t), 0)
+	publishOther := func(lineage string, index int) {
+		m := sensorMessage("pump-8", "a", index, refillStart, fmt.Sprint(index))
+		m.Properties["wayside"] = fmt.Sprint(lineage, ".run:", index)
+		l.publish(m)
+	}
+
+	l.publishRange(0, 1)
+	publishOther("8a8a8a8a", 0)
+	l.once()
+
+	cases := []struct{ isLost, runsOnEmptyCloud bool }{{false, true}, {false, false}, {true, true}, {true, false}}
+	for i, c := range cases {
+		position := l.postgres.Query("SELECT format('(%s, %s, %s)', ledger, entry, checksum) FROM load_positions " +
+			"WHERE topic LIKE '%/readings'")
+		publishOther("8a8a8a8a", 2*i+1)
+		l.once()
+		l.expire()
+
+		if c.isLost { // as with a snapshot of the disk
+			l.postgres.Query(fmt.Sprintf("DELETE FROM readings WHERE lineage = '8a8a8a8a' AND idx = %d; "+
+				"DELETE FROM gaps; UPDATE load_positions SET (ledger, entry, checksum) = %s, writer = DEFAULT "+
+				"WHERE topic LIKE '%%/readings'", 2*i+1, position))
+		}
+
+		if c.runsOnEmptyCloud {
+			l.once()
+		}
+
+		l.publishRange(i+1, i+2)
+		publishOther(fmt.Sprint("9b9b9b9", i), 70) // a new route for an old topic
+		publishOther("8a8a8a8a", 2*i+2)
+		l.once()
+
+		missing := l.missing()
+		if strings.HasSuffix(missing, "(unretained)\n") != c.isLost || strings.Count(missing, "\n") > 1 {
+			t.Errorf("%+v: --missing has printed\n%s", c, missing)
+		}
+	}
+}
+
+func TestCloudLoaderCompletesTheTablesOfEarlierBuilds(t *testing.T) {
+	t.Parallel()
+	l := newRetainingLoader(t, startLoaderHub(t), 0)
+	payloads := l.publishRange(0, 1)
+	l.once()
+
+	// The file of a table changes when PostgreSQL rewrites its rows, which would take long.
+	const describe = "SELECT format('%s %s %s', pg_relation_filenode('readings'), count(input), " +
+		"to_regclass('readings_by_input')) FROM readings"
+
+	want := l.postgres.Query(describe)
+	for i, sql := range []string{
+		"DROP TABLE load_positions; ALTER TABLE readings DROP repaired, DROP input",
+		"ALTER TABLE readings DROP input",
+		"DROP INDEX readings_by_input", // an interrupted migration
+	} {
+		l.postgres.Query(sql)
+		payloads = append(payloads, l.publishRange(i+1, i+2)...)
+		l.once()
+		l.wantReadings(payloads)
+
+		if got, missing := l.postgres.Query(describe), l.missing(); got != want || missing != "" {
+			t.Errorf("after %s, the table is %q, want %q; --missing has printed %q", sql, got, want, missing)
+		}
+	}
+}
+
 // The sample computes id and hash as it did for PostgreSQL, so equal values mean that a refill adds no row.
 func TestCloudLoaderComputesTheKeysOfTheSample(t *testing.T) {
 	onPulsarAndHub(t, func(t *testing.T, cloud harness.Endpoint) {

@@ -9,6 +9,9 @@ import (
 	"wayside/uplink/cloud"
 )
 
+// maxCheckedQueues bounds the memory of partition.checkedQueues. Pulsar remembers as many producers of a partition.
+const maxCheckedQueues = 10_000
+
 // survey has the facts from which a session decides where a partition continues, and whether entries are lost.
 type survey struct {
 	partition      string
@@ -87,6 +90,12 @@ func (v *survey) needsLaterCheck() bool {
 	return v.first == nil && v.mayHaveDeleted && v.acknowledged.Entry < 0 && (v.saved != nil || v.tableIsEmpty)
 }
 
+// clearsOnlyOneQueue reports whether a result without a loss rests on the first entry alone. That says nothing about
+// the queues of other gateways.
+func (v *survey) clearsOnlyOneQueue() bool {
+	return v.first != nil && !v.first.isStored && v.mayHaveDeleted && v.saved != nil && !v.isBehind()
+}
+
 // plan says how a session resumes.
 type plan struct {
 	evidence
@@ -119,12 +128,12 @@ func (s *session) resume(ctx context.Context) error {
 
 	// The other steps destroy the evidence, so the gap is committed first.
 	var losses []*survey
-	unchecked := map[string]bool{}
+	cleared := map[string]*survey{}
 	for _, v := range plan.surveys {
 		if v.hasLoss(plan.evidence) {
 			losses = append(losses, v)
 		} else {
-			unchecked[v.partition] = v.needsLaterCheck()
+			cleared[v.partition] = v
 		}
 	}
 
@@ -136,7 +145,7 @@ func (s *session) resume(ctx context.Context) error {
 		return err
 	}
 
-	return s.move(plan.moves, unchecked)
+	return s.move(plan.moves, cleared)
 }
 
 // examine adds a partition to the plan.
@@ -181,8 +190,9 @@ func (s *session) examine(ctx context.Context, p *partition, plan *plan) error {
 	return nil
 }
 
-// move moves subscriptions back, and sets the positions that the next commit saves.
-func (s *session) move(moves map[*partition]edge.Position, unchecked map[string]bool) error {
+// move moves subscriptions back, and sets the positions that the next commit saves. cleared has the surveys that
+// have found no loss, by partition.
+func (s *session) move(moves map[*partition]edge.Position, cleared map[string]*survey) error {
 	hasLogged := false
 	for _, p := range s.parts {
 		if to, ok := moves[p]; ok {
@@ -202,11 +212,16 @@ func (s *session) move(moves map[*partition]edge.Position, unchecked map[string]
 	}
 
 	for _, p := range s.parts {
+		v := cleared[p.name]
 		p.restartAt(p.saved)
-		if unchecked[p.name] {
+		if v != nil && v.needsLaterCheck() {
 			p.restartAt(position{p.bounds.Acknowledged, uncheckedMark})
 		} else if p.saved.Position != p.bounds.Acknowledged {
 			p.restartAt(position{Position: p.bounds.Acknowledged})
+		}
+
+		if p.received.isUnchecked() || (v != nil && v.clearsOnlyOneQueue()) {
+			p.checkedQueues = map[string]bool{}
 		}
 	}
 
@@ -285,21 +300,6 @@ func (s *session) survey(ctx context.Context, p *partition) (*survey, error) {
 		v.saved = nil
 	}
 
-	return v, s.describeFirst(ctx, p, v, entry)
-}
-
-// checkFirstEntry commits a gap if the first entry after an unchecked position shows that readings are missing.
-func (s *session) checkFirstEntry(ctx context.Context, p *partition, entry *cloud.Entry) error {
-	v := &survey{partition: p.name, acknowledged: p.received.Position, saved: new(p.received.Position)}
-	if err := s.describeFirst(ctx, p, v, entry); err != nil || !v.hasLoss(evidence{}) {
-		return err
-	}
-
-	return s.recordLoss(ctx, []*survey{v})
-}
-
-// describeFirst sets v.first.
-func (s *session) describeFirst(ctx context.Context, p *partition, v *survey, entry *cloud.Entry) (err error) {
 	v.first = &firstEntry{Position: entry.Position, time: time.Now().UnixMilli()}
 
 	rows := rowBuilder{limit: s.rows.limit}
@@ -323,7 +323,28 @@ func (s *session) describeFirst(ctx context.Context, p *partition, v *survey, en
 	// Only a reading can be looked up. For other entries, only a saved position can show that earlier ones are gone.
 	v.first.isStored = v.first.isStored || (!isReading && v.saved == nil)
 
-	return err
+	return v, err
+}
+
+// checkQueue commits a gap if row is the first reading of its queue since the cloud can have deleted some, and its
+// index shows that readings are missing. That gap covers the other queues too.
+func (s *session) checkQueue(ctx context.Context, p *partition, m *message, row *readingRow) error {
+	// A queue that the table lacks can be that of a later route, which need not begin at the index 0.
+	mustBeginAtZero := len(p.checkedQueues) == 0
+
+	if p.checkedQueues[*row.lineage] = true; len(p.checkedQueues) == maxCheckedQueues {
+		p.checkedQueues = nil
+	}
+
+	skips, err := s.db.skipsIndexes(ctx, row, mustBeginAtZero)
+	if err != nil || !skips {
+		return err
+	}
+
+	p.checkedQueues = nil
+	first := &firstEntry{Position: m.entry.Position, time: max(row.time, m.publishTime)}
+
+	return s.recordLoss(ctx, []*survey{{partition: p.name, saved: new(p.received.Position), first: first}})
 }
 
 // recordLoss commits one row in gaps for the partitions that have lost entries.

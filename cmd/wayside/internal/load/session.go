@@ -64,6 +64,9 @@ type partition struct {
 	complete  position // what the next commit saves and acknowledges
 	saved     position // what the database has
 
+	// checkedQueues has the lineages that session.checkQueue has seen. It is nil unless a loss is still possible.
+	checkedQueues map[string]bool
+
 	goal       edge.Position // the last entry at the time of session.goalTime
 	needsGoal  bool          // the next answer sets goal
 	asked      bool          // an answer is on its way
@@ -300,12 +303,6 @@ func (s *session) handle(ctx context.Context, e event) error {
 
 // addEntry adds the rows of an entry to the batch. It commits the batch whenever that is full.
 func (s *session) addEntry(ctx context.Context, p *partition, entry *cloud.Entry) error {
-	if p.received.isUnchecked() {
-		if err := s.checkFirstEntry(ctx, p, entry); err != nil {
-			return err
-		}
-	}
-
 	messages, err := s.rows.messagesOf(p.name, entry)
 	if err != nil {
 		s.Log.Error("skipping an unreadable entry; the table gaps lists it",
@@ -315,7 +312,9 @@ func (s *session) addEntry(ctx context.Context, p *partition, entry *cloud.Entry
 	}
 
 	for m := range messages {
-		s.addMessage(p, m)
+		if err := s.addMessage(ctx, p, m); err != nil {
+			return err
+		}
 
 		if s.batch.isFull(s.memory.batchLimit) {
 			if err := s.commit(ctx); err != nil {
@@ -332,7 +331,7 @@ func (s *session) addEntry(ctx context.Context, p *partition, entry *cloud.Entry
 	return nil
 }
 
-func (s *session) addMessage(p *partition, m *message) {
+func (s *session) addMessage(ctx context.Context, p *partition, m *message) error {
 	m.gateway = p.gateway
 
 	if !p.hasGapRecords {
@@ -342,17 +341,24 @@ func (s *session) addMessage(p *partition, m *message) {
 			s.status.Unparsed++
 		}
 
-		return
+		if p.checkedQueues != nil && row.lineage != nil && !p.checkedQueues[*row.lineage] {
+			return s.checkQueue(ctx, p, m, &row)
+		}
+
+		return nil
 	}
 
 	gap, err := parseGap(m)
 	if err != nil {
 		s.Log.Warn("skipping a malformed gap record", "record", fmt.Sprintf("%.200s", m.Payload), "err", err)
 		s.status.Unreadable++
-		return
+
+		return nil
 	}
 
 	s.batch.addGap(gap)
+
+	return nil
 }
 
 // commit stores the batch and the positions, and then acknowledges the entries.
