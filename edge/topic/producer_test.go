@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -105,4 +106,38 @@ func TestRejectIsOrderedAfterEarlierPublishes(t *testing.T) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
+}
+
+// An HTTP request has a producer of its own. If each caused a commit, the commit delay would have no effect.
+func TestCloseCausesACommitOnlyIfItsCallerWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := brokertest.NewOn(t, brokertest.NewMemStore(), nil)
+		topic := k.Topic("line")
+		sender, _ := k.Producer(topic, edge.ProducerOptions{})
+		idle, _ := k.Producer(topic, edge.ProducerOptions{})
+		waiting, _ := k.Producer(topic, edge.ProducerOptions{})
+		synctest.Wait()
+
+		m := brokertest.Message("m")
+		m.Linger = time.Hour
+		stored := brokertest.Send(sender, m)
+		for _, p := range []struct {
+			name  string
+			close func(func())
+		}{{"an idle producer", idle.Close}, {"the message's producer", sender.Close}} {
+			p.close(nil)
+			synctest.Wait()
+			if len(stored) > 0 {
+				t.Fatalf("closing %s has caused a commit", p.name)
+			}
+		}
+
+		answered := make(chan int, 1)
+		waiting.Close(func() { answered <- len(stored) })
+		if n := brokertest.Recv(t, answered); n != 1 {
+			t.Fatalf("%d messages were answered before the close, want 1", n)
+		}
+
+		k.Must((<-stored).Err)
+	})
 }
