@@ -100,40 +100,6 @@ func TestReloadingFileIsReadOnlyWhenItMayHaveChanged(t *testing.T) {
 	})
 }
 
-func TestReloadingFileIsRereadForTheResolutionOfItsTime(t *testing.T) {
-	coarse := time.Unix(2, 0)
-	fine := coarse.Add(10 * time.Millisecond)
-	for _, c := range []struct {
-		modified time.Time
-		age      time.Duration
-		want     string
-	}{
-		{fine, 20 * time.Millisecond, "second"},
-		{fine, time.Second, "first."},
-		{coarse, time.Second, "second"},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			name := filepath.Join(t.TempDir(), "secret")
-			f := &ReloadingFile{Paths: []string{name}, format: passwordFormat, log: slog.New(slog.DiscardHandler)}
-			write := func(text string) {
-				cmdtest.WriteFile(t, name, []byte(text))
-				if err := os.Chtimes(name, time.Time{}, c.modified); err != nil {
-					t.Fatal(err)
-				}
-			}
-			write("first.")
-			f.Read()
-			time.Sleep(c.age)
-			f.Read()
-
-			write("second")
-			if got, err := f.Read(); err != nil || string(got) != c.want {
-				t.Errorf("modified at %v, after %v: got %q, %v, want %q", c.modified, c.age, got, err, c.want)
-			}
-		})
-	}
-}
-
 // The certificate and the key are replaced one after the other.
 func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 	dir := t.TempDir()

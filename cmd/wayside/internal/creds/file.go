@@ -34,14 +34,9 @@ type ReloadingFile struct {
 	settled    bool          // lastGood is current for as long as stats is
 }
 
-// A file that is written twice within the resolution of modification times may keep its time.
-const (
-	// settleTime is the coarsest resolution, that of FAT.
-	settleTime = 2 * time.Second
-	// fineSettleTime exceeds the resolution of times with fractions of a second, which is 10 ms at worst: a tick of
-	// the kernel, or exFAT's unit.
-	fineSettleTime = 100 * time.Millisecond
-)
+// settleTime is the coarsest resolution of modification times, that of FAT. A file that is written
+// twice within it may keep its modification time.
+const settleTime = 2 * time.Second
 
 // Read reads the files and returns their concatenated content, or the last valid content. It fails
 // only if there has never been valid content.
@@ -73,7 +68,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 			f.lastGood = data
 		}
 
-		f.settled = age > settleTime || (age > fineSettleTime && !slices.ContainsFunc(f.stats, mayBeCoarse))
+		f.settled = age > settleTime
 	case f.lastGood == nil:
 		return nil, err
 	case f.lastError != err.Error():
@@ -132,8 +127,6 @@ func (f *ReloadingFile) updateStatsLocked() {
 		f.settled = false
 	}
 }
-
-func mayBeCoarse(info os.FileInfo) bool { return info == nil || info.ModTime().Nanosecond() == 0 }
 
 func unchanged(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.Mode() == b.Mode() && a.ModTime().Equal(b.ModTime())
