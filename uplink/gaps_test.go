@@ -13,6 +13,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/progress"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
@@ -498,6 +499,43 @@ func TestGapRecordWaitsUntilItsDropIsSaved(t *testing.T) {
 			if records = fx.awaitAccounted("out-a", 9); len(records) != 1 || records[0].Messages != 6 {
 				t.Errorf("got %+v, want one record of 6 messages", records)
 			}
+		})
+	}
+}
+
+func TestMessagesThatACopierHasLostAreReportedAfterItHasFinished(t *testing.T) {
+	t.Parallel()
+
+	for name, routes := range map[string][]Route{
+		"a route with from": {{From: "mqtt", To: "out"}},
+		"no route":          nil,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
+			fx.send(0, "a/1")
+			fx.settle()
+			fx.setPaused("", true)
+
+			fx.up.copiers.stop()
+			fx.send(1, "a/1")
+			subscription := fx.up.copiers.all()[0].Plan.Subscription()
+			if err := fx.topic("mqtt").Subscriptions().SkipAll(t.Context(), subscription); err != nil {
+				t.Fatal(err)
+			}
+
+			fx.reload(routes...)
+			fx.cloud.until(t, "the end of the copier", func() bool {
+				c := fx.up.copiers.all()[0]
+				return !c.MayCopy(priority.Normal) && c.Consumer() == nil
+			})
+			fx.setPaused("", false)
+
+			if records := fx.awaitAccounted("out", 2); len(records) != 1 || records[0].Messages != 1 {
+				t.Errorf("got %+v, want one record of one message", records)
+			}
+
+			fx.cloud.until(t, "the removal of the gap", func() bool { return fx.up.Status().OrphanedGaps == 0 })
 		})
 	}
 }

@@ -179,6 +179,14 @@ func (l *lossLedger) withGaps() map[topicCursorKey]bool {
 	return all
 }
 
+// gapsOf returns the number of unreported gaps that a subscription had at the last update.
+func (l *lossLedger) gapsOf(name edge.TopicName, subscription string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	return l.cursors[name][subscription].gaps
+}
+
 // LossOffset returns what must be added to the count of uplink_messages_lost, which begins at the start, to get the
 // total that is saved with the cursors. New losses do not change it. It falls when a cursor is deleted.
 func (u *Uplink) LossOffset() int64 {

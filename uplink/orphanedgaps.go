@@ -38,6 +38,8 @@ func (gr *gapReporter) findOrphans(ctx context.Context) (all []orphan, _ error) 
 		add(&deleted[i], len(deleted[i].Gaps))
 	}
 
+	all = append(all, gr.orphansOfCopiers()...)
+
 	withGaps := gr.losses.withGaps()
 	if len(withGaps) == 0 {
 		return all, err
@@ -64,6 +66,27 @@ func (gr *gapReporter) findOrphans(ctx context.Context) (all []orphan, _ error) 
 	}
 
 	return all, err
+}
+
+// orphansOfCopiers returns the gaps that the copiers without routes have on their sources. It does not block.
+func (gr *gapReporter) orphansOfCopiers() (all []orphan) {
+	for _, c := range gr.copiers() {
+		p := &c.Plan
+		gaps := gr.losses.gapsOf(p.Source, p.Subscription())
+		if gaps == 0 || p.Active() {
+			continue
+		}
+
+		all = append(all, orphan{
+			stored: &broker.OrphanedGaps{Topic: p.Source.String(), Subscription: p.Subscription()},
+			name:   p.Source,
+			gaps:   gaps,
+			target: p.Last().Target,
+			route:  gr.routeOf(p),
+		})
+	}
+
+	return all
 }
 
 // resolve finds the target of orphaned gaps: the one that their cursor has saved, or else that of a matching route.
