@@ -3,6 +3,7 @@ package uplink
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -126,23 +127,80 @@ func (d *drainOrder) oldestUnsent(ctx context.Context, name edge.TopicName, curs
 	return copier.Original(&e.Meta)
 }
 
+// awaitsRemapped reports whether the copies that a pass has made for a queue must wait for the queue of another source,
+// which may have older messages of the same names; see plan.Layout. It may block on the store.
+func (d *drainOrder) awaitsRemapped(ctx context.Context, queue edge.TopicName, pass uint64) bool {
+	own := d.copiers.find(queue)
+	if own == nil {
+		return false
+	}
+
+	generation := own.Plan.Generation(pass)
+	prio := own.Plan.PriorityOf(queue)
+
+	return slices.ContainsFunc(d.copiers.all(), func(c *runningCopier) bool {
+		p := &c.Plan
+		last := p.LastBefore(generation)
+		if last < 0 || !p.MayShareNames(&own.Plan) || len(d.routes().Match(p.Queue(prio))) == 0 {
+			return false
+		}
+
+		// A copier that fails may need the disk space that the waiting queue takes.
+		if c.failure.Load() == nil && c.MayCopyUpTo(last, prio) {
+			return true
+		}
+
+		oldest, ok := d.oldestPass(ctx, p.Queue(prio))
+
+		return ok && oldest <= p.Passes[last].Number
+	})
+}
+
+// oldestPass returns the number of the pass that has copied the first unsent entry of a queue. ok is false if there is
+// none, or if the queue cannot be opened, which must not stop other queues.
+func (d *drainOrder) oldestPass(ctx context.Context, queue edge.TopicName) (number uint64, ok bool) {
+	t, err := d.broker.Open(ctx, queue, broker.MustExist)
+	if err != nil {
+		return 0, false
+	}
+
+	next, _ := t.Subscriptions().Unacked(ctx, QueueSubscription, edge.Earliest, 1) // a deleted cursor has none
+	if len(next) == 0 {
+		return 0, false
+	}
+
+	e, _ := t.Entry(ctx, next[0]) // an unreadable one counts as old until its forwarder has skipped it
+
+	return copier.PassOf(&e.Meta), true
+}
+
 // fence holds the entries of a forwarder that must follow the backlog of another cursor; see drainOrder.limit.
 type fence struct {
 	limit   edge.Position     // the last result of drainOrder.limit
 	routes  *route.Table      // the routes at that time
 	copiers *[]*runningCopier // and the copiers, which an edit replaces after the routes
+	// cleared is the last pass of a queue for which drainOrder.awaitsRemapped was false, or 0.
+	cleared uint64
 }
 
 // holds reports whether older messages on another topic must be sent before the entry e of f.
 // It may block on the store. A batch of a copier takes its turn at the position of its last message, here and in
 // oldestUnsent.
 func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Entry) bool {
+	g := &f.fence
 	at := e.Position
 	if f.Topic.IsRouteQueue() {
 		at = copier.Original(&e.Meta)
+
+		if pass := copier.PassOf(&e.Meta); pass > g.cleared {
+			if d.awaitsRemapped(ctx, f.Topic, pass) {
+				return true
+			}
+
+			g.cleared = pass
+		}
 	}
 
-	g := &f.fence
 	routes := d.routes()
 	copiers := d.copiers.running.Load()
 	if routes != g.routes || copiers != g.copiers || !at.Less(g.limit) {

@@ -176,6 +176,23 @@ func TestBuiltRouteWithFromSendsWhatTheFilterBeforeItHasLeft(t *testing.T) {
 	want(t, "the cloud's messages", s.arrived("out"), "[tele/a=2 stat/a=1 stat/a=3]")
 }
 
+func TestBuiltMappingEditKeepsTheOrderOfAnMQTTName(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, routesToOut("tele/#"))
+	s.run("uplink", "pause")
+
+	for i, topic := range []string{"mapped", "mqtt", "other"} {
+		s.publish(text("tele/a", fmt.Sprint(i), 1))
+		s.wayside.Kill()
+		s.configure(routesToOut("tele/#") + "\nmqtt: {mappings: [{filter: tele/a, topic: " + topic + "}]}")
+		s.start()
+	}
+
+	s.publish(text("tele/a", "3", 1))
+	s.run("uplink", "resume")
+	want(t, "the cloud's messages", s.arrived("out"), "[tele/a=0 tele/a=1 tele/a=2 tele/a=3]")
+}
+
 func routesToOut(filters ...string) string {
 	config := "routes:"
 	for _, f := range filters {

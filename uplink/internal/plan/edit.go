@@ -18,6 +18,8 @@ type Want struct {
 // Edit is a change of the routes.
 type Edit struct {
 	Wants []Want
+	// Mappings is the Layout.Sum of the present mappings, or 0 if there are no Wants.
+	Mappings uint32
 	// End returns the position of the last entry that the former filters apply to.
 	End func(source edge.TopicName) edge.Position
 	// OldestUnsent is copier.OldestUnsent.
@@ -35,13 +37,15 @@ type Edit struct {
 // of it: the plan continues there, or is moved there if that target has a plan already.
 func (e *Edit) Apply(former []Plan) []Plan {
 	served := e.match(former)
+	layout := nextLayout(former, e.Mappings)
 
 	plans := slices.Clone(former)
 	for i, w := range served {
 		p := &plans[i]
 		p.Passes = slices.Clone(p.Passes)
 		isUnchanged := w != nil && p.Last().Target == w.Target && p.Last().Filters.equal(w.Filters)
-		if p.Active() && !isUnchanged {
+		isRemapped := p.Last().Layout.Generation != layout.Generation
+		if p.Active() && (!isUnchanged || isRemapped) {
 			p.Last().UpTo = e.End(p.Source)
 		}
 	}
@@ -69,8 +73,10 @@ func (e *Edit) Apply(former []Plan) []Plan {
 		}
 	}
 
-	for i := range former {
-		if p := &former[i]; !plans[i].Active() && e.IsDrained(p) {
+	for i := range plans {
+		if plans[i].Active() {
+			plans[i].Last().Layout = layout
+		} else if p := &former[i]; e.IsDrained(p) {
 			plans[i].complete(plans, e.Forwarded(p), e.End(p.Source))
 		}
 	}
@@ -91,6 +97,7 @@ func (p *Plan) complete(plans []Plan, after, stored edge.Position) {
 	added := completed.Last()
 	added.After = edge.Max(added.After, after)
 	added.UpTo = last.UpTo
+	added.Layout = last.Layout
 	if added.After.Less(added.UpTo) {
 		*p = completed
 	}
@@ -186,6 +193,7 @@ func (p *Plan) Move(target edge.TopicName) {
 
 	last := p.Last()
 	empty := Pass{Number: last.Number + 1, Filters: last.Filters, Target: target, After: last.UpTo, UpTo: last.UpTo}
+	empty.Layout = last.Layout
 	p.Passes = slices.Concat(p.Passes, marks, []Pass{empty})
 }
 

@@ -3,6 +3,7 @@ package route
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,6 +51,22 @@ func (t *Table) Wants() (all []plan.Want) {
 	}
 
 	return all
+}
+
+// MappingsSum returns plan.Edit.Mappings.
+func (t *Table) MappingsSum() uint32 {
+	i := slices.IndexFunc(t.Routes, func(r *Rule) bool { return r.MQTT != "" })
+	if i < 0 {
+		return 0
+	}
+
+	layout := t.Routes[i].Layout
+	text := []byte(layout.Default.String())
+	for _, m := range layout.Mappings {
+		text = fmt.Appendf(text, " %q %q", m.Filter, m.Topic.String())
+	}
+
+	return max(crc32.ChecksumIEEE(text), 1)
 }
 
 // SetCopiers gives the queues of the plans their routes. It must be called before t is shared.

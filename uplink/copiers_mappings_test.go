@@ -1,0 +1,70 @@
+package uplink
+
+import (
+	"strconv"
+	"testing"
+
+	"wayside/edge"
+	"wayside/edge/pattern"
+	"wayside/wire/pulsarpb"
+)
+
+// remap restarts the gateway after a crash, with the given topic for the names below a/ and for all others.
+func (fx *mqttFixture) remap(mapped, others string, routes ...Route) {
+	fx.layout = &pattern.Layout{On: true, Default: mustName(fx.t, others)}
+	if mapped != others {
+		fx.layout.Mappings = []pattern.Mapping{{Filter: "a/#", Topic: mustName(fx.t, mapped)}}
+	}
+
+	fx.crash(routes...)
+}
+
+// sendMapped stores n messages with a name, numbered from first on, in the topic that the name is mapped to.
+func (fx *mqttFixture) sendMapped(name string, first, n int) {
+	fx.t.Helper()
+	for i := range n {
+		fx.put(fx.layout.Mapped(name)[0].Local, &pulsarpb.MessageMetadata{PartitionKey: &name}, edge.EntryMetadata{},
+			[]byte(strconv.Itoa(first+i)))
+	}
+}
+
+func TestNameKeepsItsOrderWhenItIsMappedToAnotherTopic(t *testing.T) {
+	t.Parallel()
+	const perStep = 20
+
+	for name, steps := range map[string][][2]string{
+		"a new mapping":   {{"mapped", "mqtt"}, {"mqtt", "mqtt"}},
+		"another topic":   {{"other", "other"}, {"mqtt", "mqtt"}},
+		"back and forth":  {{"mapped", "mqtt"}, {"mqtt", "mqtt"}, {"mapped", "mqtt"}, {"mqtt", "mapped"}},
+		"a further crash": {{"mapped", "mqtt"}, {"mapped", "mqtt"}, {"mqtt", "mapped"}, {"mqtt", "mapped"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			all := Route{MQTT: "#", To: "out"}
+			fx := newMQTTFixture(t, all)
+			fx.setPaused("", true)
+			fx.sendMapped("a/1", 0, perStep)
+
+			for i, topics := range steps {
+				fx.remap(topics[0], topics[1], all)
+				fx.sendMapped("a/1", (i+1)*perStep, perStep)
+			}
+
+			fx.setPaused("", false)
+			fx.expect("out", (len(steps)+1)*perStep)
+		})
+	}
+}
+
+func TestOtherNamesDoNotWaitForTheBacklogOfAFormerMapping(t *testing.T) {
+	t.Parallel()
+	routes := []Route{{Name: "a", MQTT: "a/#", To: "out"}, {Name: "b", MQTT: "b/#", To: "out"}}
+	fx := newMQTTFixture(t)
+	fx.remap("mapped", "mqtt", routes...)
+	fx.setPaused("b", true)
+	fx.sendMapped("b/1", 1, 1)
+
+	fx.remap("other", "mqtt", routes...)
+	fx.sendMapped("a/1", 0, 1)
+	fx.expect("out", 1)
+}
