@@ -353,9 +353,7 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	g.Stop()
 	send(single, "new", false)
 
-	r := g.restore("--force")
-	r.Want(t, harness.ExitOK, `cmnd/relay: "on"`, "")
-	r.Want(t, harness.ExitOK, "mqtt panel latest", "")
+	g.restore("--force").Want(t, harness.ExitOK, `cmnd/relay: "on"`, "")
 
 	// One kill precedes the first connection, and one follows the first commands. The delay slows those down.
 	harness.StartBroker(t, g.data, "-c", g.config, "--set", "uplink.url=").Kill()
@@ -374,7 +372,9 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	// A stop moves the retained command from the log to the table.
 	g.Stop()
 	g.backUp()
-	g.restore("--force").Want(t, harness.ExitOK, `cmnd/relay: "off"`, "")
+	r := g.restore("--force")
+	r.Want(t, harness.ExitOK, `cmnd/relay: "off"`, "")
+	r.Want(t, harness.ExitOK, "mqtt panel latest", "") // no command is discarded from the backup of a stopped broker
 }
 
 func TestCloudRestoreWarnsOfQueuedCommandsAndCanDiscardThem(t *testing.T) {
