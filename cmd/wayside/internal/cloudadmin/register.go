@@ -48,6 +48,14 @@ func (t *Tenant) Gateways(ctx context.Context) (fleet.Register, error) {
 	return register, nil
 }
 
+// RegisterGateways enters the gateways that the tenant already has into the register, which Prepare creates empty.
+// Otherwise wayside fleet would advise retiring those that have not reported.
+func (t *Tenant) RegisterGateways(ctx context.Context) {
+	if gateways, err := t.Gateways(ctx); err != nil || len(gateways) > 0 {
+		t.updateRegister(ctx, "")
+	}
+}
+
 // updateRegister publishes the entries that differ from the grants. changed names a gateway that has just got its only
 // token or lost its last one, or is empty. A failure is only a warning, because the register is a view that the next
 // command repairs.

@@ -525,6 +525,23 @@ func TestHubAdoptsAFleetWithoutARegister(t *testing.T) {
 	}
 }
 
+func TestPrepareCloudFleetRegistersTheGatewaysOfAFleetWithoutARegister(t *testing.T) {
+	h := startAdministeredHub(t)
+	for _, verb := range []string{
+		"fleet acme", "gateway acme pump-7 DIR/7", "gateway acme pump-8 DIR/8", "revoke acme pump-8",
+	} {
+		h.command("prepare-cloud "+verb).want(t, exit.OK, anything, "")
+	}
+
+	h.mustCall("DELETE", "persistent/acme/status/wayside.gateways?force=true", "")
+	h.command("prepare-cloud fleet acme", "SERVICE_URL", "").want(t, exit.OK, anything, "SERVICE_URL")
+	h.command("prepare-cloud fleet acme").want(t, exit.OK, anything, "")
+
+	if register := h.register(); len(register) != 2 || register["pump-7"].Tokens != 1 || !register["pump-8"].Revoked() {
+		t.Errorf("the register is %+v", register)
+	}
+}
+
 func TestAdministratorsFileIsReadAsItWasSaved(t *testing.T) {
 	h := startAdministeredHub(t)
 	h.add("pump-7")

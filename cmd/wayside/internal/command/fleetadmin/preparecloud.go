@@ -242,6 +242,8 @@ func (p *preparation) grant(
 		return none, err
 	}
 
+	t.RegisterGateways(ctx)
+
 	return t.AddOperator(ctx, c)
 }
 
