@@ -52,14 +52,7 @@ func (s *server) discardCommandsOf(b *broker.Broker, name edge.TopicName) (total
 		return 0
 	}
 
-	var batches wire.BatchReader
-	defer batches.Close()
-
-	isCommand := func(e *edge.Entry) bool {
-		isFromDownlink := e.Meta.Downlink && strings.HasPrefix(e.Meta.Producer, edge.InternalProducerPrefix)
-		return isFromDownlink && !errors.Is(batches.Unpack(e.Data, s.MaxUncompressedSize(), findRetained), errRetained)
-	}
-
+	isCommand := func(e *edge.Entry) bool { return IsCommand(e, s.MaxUncompressedSize()) }
 	for _, subscription := range t.Subscriptions().Names() {
 		if strings.HasPrefix(subscription, "wayside.") || strings.HasPrefix(subscription, "__") { // the broker's own
 			continue
@@ -76,6 +69,18 @@ func (s *server) discardCommandsOf(b *broker.Broker, name edge.TopicName) (total
 	}
 
 	return total
+}
+
+// IsCommand reports whether a downlink has stored e, and no message in it is retained. It unpacks up to limit bytes.
+func IsCommand(e *edge.Entry, limit int) bool {
+	if !e.Meta.Downlink || !strings.HasPrefix(e.Meta.Producer, edge.InternalProducerPrefix) {
+		return false
+	}
+
+	var batches wire.BatchReader
+	defer batches.Close()
+
+	return !errors.Is(batches.Unpack(e.Data, limit, findRetained), errRetained)
 }
 
 var errRetained = errors.New("the message is retained")

@@ -91,3 +91,35 @@ func TestRestoreOfARunningGatewayRepeatsNoCommandForPulsarOrKafka(t *testing.T) 
 		b.stop()
 	}
 }
+
+func TestRestoreNamesAKafkaGroupWhoseCommandFollowsARetainedValue(t *testing.T) {
+	t.Parallel()
+	cloud := serve(t, t.TempDir())
+	dir := t.TempDir()
+	settings := append(setFlags("uplink.url="+cloud.url, "uplink.downlinks=[{from: commands, to: readings}]"),
+		"--kafka", anyPort)
+
+	b := serve(t, dir, settings...)
+	b.produce("readings", "first")
+	b.consumeAsGroup("first")
+	b.awaitDownlink(0)
+	cloud.produce("commands", "toggle")
+	cloud.produce("commands", "state", "--property", "mqtt.retain=1")
+	b.awaitDownlink(2)
+
+	backups := t.TempDir()
+	run(t, "", "backup", filepath.Join(backups, "ahead"), "--data", dir).want(t, exit.OK, anything, anything)
+	cloud.produce("commands", "toggle")
+	b.awaitDownlink(3)
+	run(t, "", "backup", filepath.Join(backups, "behind"), "--data", dir).want(t, exit.OK, anything, anything)
+	b.stop()
+
+	for _, name := range []string{"ahead", "behind"} {
+		r := run(t, "", "restore", filepath.Join(backups, name), "--data", dir, "--force")
+		r.want(t, exit.OK, anything, "")
+
+		if strings.Contains(r.stdout, "kafka.valve latest") != (name == "behind") {
+			t.Errorf("%s: restore has printed:\n%s", name, r.stdout)
+		}
+	}
+}

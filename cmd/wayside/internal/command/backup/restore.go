@@ -16,6 +16,7 @@ import (
 	"wayside/boltstore"
 	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
@@ -255,7 +256,7 @@ func (r *restore) describeStore(dir string) error {
 	}
 
 	discards := (r.archive.Running || r.discardQueued) && !r.archive.settings.IsHub()
-	err = describeSubscriptions(&r.notes, store, discards)
+	err = describeSubscriptions(&r.notes, store, discards, r.archive.settings.MaxUncompressedSize())
 	for _, c := range r.env.Components {
 		if c.DescribeBackup != nil {
 			err = errors.Join(err, c.DescribeBackup(&r.notes, b))
@@ -271,7 +272,7 @@ func (r *restore) describeStore(dir string) error {
 
 // describeSubscriptions names the subscriptions of clients that will get messages of a downlink. If the first start
 // discards commands, it leaves only those that a Kafka group gets after another message.
-func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool) error {
+func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool, limit int) error {
 	var resets []string
 	for _, log := range store.Logs() {
 		cursors, err := store.Cursors(log)
@@ -285,19 +286,13 @@ func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool) err
 				continue
 			}
 
-			areKept := !discards
-			err := store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
-				areKept = areKept || (!meta.Downlink && cursor.HasInBacklog(p))
-				waits := areKept && meta.Downlink && cursor.HasInBacklog(p)
-				if waits {
-					resets = append(resets,
-						edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
-				}
-
-				return !waits
-			})
+			repeats, err := repeatsCommand(store, log, &cursor, discards, limit)
 			if err != nil {
 				return err
+			}
+
+			if repeats {
+				resets = append(resets, edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
 			}
 		}
 	}
@@ -310,6 +305,34 @@ func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool) err
 	}
 
 	return nil
+}
+
+// repeatsCommand reports whether a downlink's message waits for a cursor. With discards, only a command counts that
+// follows another kind of message, such as a retained one. limit is that of daemon.IsCommand.
+func repeatsCommand(
+	store edge.StoreView, log edge.TopicName, cursor *edge.CursorState, discards bool, limit int,
+) (repeats bool, err error) {
+	hasKept := false
+	want := func(p edge.Position, meta edge.EntryMetadata) bool {
+		if repeats || !cursor.HasInBacklog(p) {
+			return false
+		}
+
+		hasKept = hasKept || !meta.Downlink
+		repeats = meta.Downlink && !discards
+
+		return meta.Downlink && discards
+	}
+
+	err = store.ReadEach(log, want, func(e *edge.Entry) {
+		if daemon.IsCommand(e, limit) {
+			repeats = hasKept
+		} else {
+			hasKept = true
+		}
+	})
+
+	return repeats, err
 }
 
 // finishDataDir prepares the restored store for its first start.
