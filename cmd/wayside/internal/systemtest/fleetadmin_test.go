@@ -265,6 +265,22 @@ func TestFleetApplyRefusesToHideReadingsFromTheirConsumers(t *testing.T) {
 	h.apply(typo, "--force").want(t, exit.OK, "need a consumer: acme/plant/reading.", "")
 }
 
+func TestFleetConfigPrintsTheAppliedFileUnchanged(t *testing.T) {
+	h := startAdministeredHub(t)
+	first := h.add("pump-7").Fleet
+
+	for name, text := range map[string]string{
+		"Windows line ends":             strings.ReplaceAll(first, "\n", "\r\n"),
+		"zero-width non-joiner in name": first + "expect: [{mqtt: home/a\u200cb, every: 5m}]\n",
+	} {
+		h.apply(text, "").want(t, exit.OK, anything, "")
+
+		if got := h.command("fleet config"); got.code != exit.OK || got.stdout != text {
+			t.Errorf("%s: exit %d with %q, want %q", name, got.code, got.stdout, text)
+		}
+	}
+}
+
 func TestGatewayGetsTheEditThatItHasMissedWithoutAToken(t *testing.T) {
 	h := startAdministeredHub(t)
 	text := h.add("pump-7").Fleet

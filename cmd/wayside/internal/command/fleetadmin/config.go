@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/cloudadmin"
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/fleet"
+	"wayside/cmd/wayside/internal/tty"
 	"wayside/uplink/api"
 )
 
@@ -41,10 +43,22 @@ func configCommand(env *command.Env) *cobra.Command {
 			}
 		}
 
-		_, err = io.WriteString(env.Stdout, edit.YAML)
-
-		return err
+		return printFile(env.Stdout, edit.YAML)
 	})
+}
+
+// printFile gives a pipe or file the exact text, so that it can be applied again. A terminal gets it escaped, and
+// without the carriage returns of Windows line ends.
+func printFile(w io.Writer, text string) error {
+	if tty.IsTerminal(w) {
+		text = strings.ReplaceAll(text, "\r\n", "\n")
+	} else {
+		w = tty.Unescaped(w)
+	}
+
+	_, err := io.WriteString(w, text)
+
+	return err
 }
 
 // fileOf returns the last edit for a gateway, or common if that is newer.
