@@ -85,7 +85,10 @@ func TestEachCommandArrivesOnceWhenTheStoreOfTheCloudIsReplaced(t *testing.T) {
 		gateway.awaitDownlink(2)
 		cloud.produce("commands", "y z")
 
-		got := receive(t, newConsumer(t, gateway.client(), "commands", "relay"), 8)
+		relay := newConsumer(t, gateway.client(), "commands", "relay")
+		got := receive(t, relay, 8)
+		relay.Close() // without a broker, closing waits for a minute
+
 		if strings.Join(got, " ") != "a b c d w x y z" || !strings.Contains(gateway.stderr(), "store is replaced") {
 			t.Errorf("restored %v: got %q, and the log:\n%s", isRestored, got, gateway.stderr())
 		}
