@@ -80,7 +80,7 @@ func (c *Config) Settings() Settings {
 // machineKeys differ between gateways with the same job, because wayside init and wayside join derive them.
 var machineKeys = []string{
 	"edge.id", "storage.path", "storage.quota", "storage.commit_delay", "mqtt.qos0_sync_interval", "limits.memory",
-	"clock.mode", "storage.keep_acked", "uplink.config_from", "uplink.config_generation",
+	"clock.mode", "storage.keep_acked", "storage.file_limit", "uplink.config_from", "uplink.config_generation",
 }
 
 // Hash identifies the configuration in 12 hex digits. It covers the keys that differ from their defaults, so that a

@@ -30,6 +30,7 @@ func TestHashIgnoresTheMachineAndSecrets(t *testing.T) {
 	b.Clock.Mode = "ntp"
 	b.Storage.Path = "/mnt/data"
 	b.Storage.Quota++
+	b.Storage.FileLimit++
 	b.Storage.CommitDelay++
 	b.Limits.Memory++
 	b.Uplink.Token = "token"
