@@ -22,6 +22,7 @@ func (fx *mqttFixture) remap(mapped, others string, routes ...Route) {
 // sendMapped stores n messages with a name, numbered from first on, in the topic that the name is mapped to.
 func (fx *mqttFixture) sendMapped(name string, first, n int) {
 	fx.t.Helper()
+
 	for i := range n {
 		fx.put(fx.layout.Mapped(name)[0].Local, &pulsarpb.MessageMetadata{PartitionKey: &name}, edge.EntryMetadata{},
 			[]byte(strconv.Itoa(first+i)))

@@ -121,6 +121,7 @@ func TestCloseCausesACommitOnlyIfItsCallerWaits(t *testing.T) {
 		m := brokertest.Message("m")
 		m.Linger = time.Hour
 		stored := brokertest.Send(sender, m)
+
 		for _, p := range []struct {
 			name  string
 			close func(func())
