@@ -189,7 +189,10 @@ func TestRefusedGapRecordsDoNotBlockForwarding(t *testing.T) {
 
 	fx.cloud.reconnect()
 	fx.publish("in-a", n, n+10)
-	fx.cloud.until(t, "the gap error", func() bool { return strings.Contains(fx.up.Status().GapError, gapTopic+": ") })
+	fx.cloud.until(t, "the gap error", func() bool {
+		reason := fx.up.Status().GapError
+		return strings.Contains(reason, gapTopic+": ") && strings.HasSuffix(reason, "publish to that topic")
+	})
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.awaitAccounted("out-a", n+10)
 }
@@ -489,7 +492,10 @@ func TestGapRecordWaitsUntilItsDropIsSaved(t *testing.T) {
 			var records []gapRecord
 			fx.cloud.until(t, "an attempt to send the record", func() bool {
 				records = fx.gapRecords()
-				return len(records) > 0 || strings.Contains(fx.up.gaps.lastError(), edge.ErrStoreFull.Error())
+				reason := fx.up.gaps.lastError()
+				isFull := strings.Contains(reason, edge.ErrStoreFull.Error())
+
+				return len(records) > 0 || (isFull && strings.HasSuffix(reason, "check its storage and free space"))
 			})
 			if len(records) > 0 {
 				t.Fatalf("the cloud has %+v before the drop is saved", records)
