@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"syscall"
 	"time"
 
 	"wayside/cmd/wayside/internal/adminclient"
@@ -158,7 +159,12 @@ func (c *Cloud) unreachable(err error) error {
 		err = withURL.Err
 	}
 
-	return fmt.Errorf("cannot reach %s: %w", c.URL, exit.NetCause(err))
+	advice := ""
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		advice = "; check that the cloud is running; on a hub, run sudo systemctl start wayside"
+	}
+
+	return fmt.Errorf("cannot reach %s: %w%s", c.URL, exit.NetCause(err), advice)
 }
 
 // request is a request of the administrator. Its path is relative to /admin/v2/, and its body is JSON or "".

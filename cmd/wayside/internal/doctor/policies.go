@@ -57,8 +57,8 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	for _, name := range o.Targets() {
 		i := strings.LastIndex(name, "/")
 		t := cloudTarget{name[:i], name[i+1:]}
-		advice := "prepare-cloud sets this for its namespaces; to verify " + t.namespace +
-			", pass --cloud-admin URL and an administrator's --token-file"
+		advice := "on a hub or on Pulsar, wayside fleet add and prepare-cloud set this for their namespaces; " +
+			"to verify " + t.namespace + ", pass --cloud-admin URL and an administrator's --token-file"
 
 		if err := d.checkRetention(ctx, t); err != nil {
 			d.report(unverified, "retention",

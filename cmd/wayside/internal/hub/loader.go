@@ -271,7 +271,9 @@ func addFailure(problems *edge.Problems, err error) {
 	answer, isAnswer := errors.AsType[*pgconn.PgError](err)
 
 	switch {
-	case !isConnect || !isAnswer:
+	case !isConnect:
+	case !isAnswer:
+		p.Advise("check that PostgreSQL is installed and running, and that hub.database names its server")
 	case answer.Code == invalidAuthorization:
 		p.Advise("if the role does not exist, run %s",
 			edge.CommandLine("sudo -u postgres createuser", connect.Config.User))

@@ -196,6 +196,7 @@ func TestDoctorReportsUnverifiedCloudPolicies(t *testing.T) {
 		wantLine(t, text, severity, "retention", "not verified")
 		wantLine(t, text, severity, "deduplication", "not verified")
 		wantLine(t, text, "prepare-cloud", "public/default", "--cloud-admin", "--token-file")
+		wantLine(t, text, "on a hub", "wayside fleet add")
 	}
 }
 

@@ -29,3 +29,17 @@ func TestFleetCommandsRefuseAKeyPrefixThatWouldStopTheFleet(t *testing.T) {
 	h.command("fleet apply DIR/edit.yaml --force").want(t, exit.Usage, "", refusal)
 	h.command("fleet config").want(t, exit.OK, "site/north/{edge}/", "")
 }
+
+func TestFleetApplyWarnsOfARouteWithoutAKeyPrefix(t *testing.T) {
+	h := startAdministeredHub(t)
+	h.add("pump-7")
+
+	for route, want := range map[string]string{
+		"mqtt: 'home/#'": "the route from home/# has no key_prefix",
+		"from: meters":   "the route from meters has no key_prefix",
+		"mqtt: 'site/#'": "",
+		"mqtt: 'home/#', key_prefix: 'site/{edge}/'": "",
+	} {
+		h.apply("uplink: {routes: [{"+route+", to: acme/plant/readings}]}\n", "").want(t, exit.OK, anything, want)
+	}
+}

@@ -3,6 +3,7 @@ package database
 import (
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -66,6 +67,8 @@ func ExportCommand(env *command.Env) *cobra.Command {
 			return exit.New(exit.Failure, "interrupted", "export", "the output is incomplete")
 		case errors.Is(err, load.ErrTooManyColumns):
 			return exit.New(exit.Failure, "too many columns", err.Error(), "select fewer with --gateway or --mqtt")
+		case err != nil && len(args) == 0 && os.Geteuid() != 0:
+			return failure(withSudoAdvice(err))
 		case err != nil:
 			return failure(err)
 		case result.Readings == 0 && f.filter == "":

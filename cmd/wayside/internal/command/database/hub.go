@@ -3,6 +3,7 @@ package database
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"os"
@@ -38,6 +39,22 @@ func hubDatabase(env *command.Env, file string) (load.Database, error) {
 	}
 
 	return asOwnerOf(cfg.Storage.Path, db)
+}
+
+// These are PostgreSQL's codes for a refused login and a missing grant. See its manual, "PostgreSQL Error Codes".
+const (
+	invalidAuthorization  = "28000"
+	insufficientPrivilege = "42501"
+)
+
+// withSudoAdvice adds advice to err if hub.database has refused a user other than root.
+func withSudoAdvice(err error) error {
+	answer, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok || (answer.Code != invalidAuthorization && answer.Code != insufficientPrivilege) {
+		return err
+	}
+
+	return fmt.Errorf("%w; run this command with sudo, which logs in as the hub does", err)
 }
 
 // asOwnerOf makes root log in as the broker does, whose user owns the data directory. PostgreSQL has no role for root.

@@ -3,6 +3,7 @@ package fleet
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -71,7 +72,9 @@ func Command(env *command.Env) *cobra.Command {
 			f.hub = findHub(env, c.Flags().Lookup("config").Value.String())
 		}
 
-		if len(args) == 0 && f.hub == nil {
+		if f.hub != nil {
+			f.cloud.AdviseOnLocalHub()
+		} else if len(args) == 0 {
 			return command.UsageError(c, "missing TOPIC, which only a hub can omit", "")
 		}
 
@@ -115,6 +118,11 @@ func (f *fleetFlags) execute(c *cobra.Command, env *command.Env, args []string) 
 const noRecordsAdvice = "a gateway sends its first record about ten seconds after its start; if none arrives, " +
 	"check its uplink.status.to and wayside status, and that the topic's namespace has a retention policy"
 
+const notJoinedAdvice = "run wayside join on each invited gateway, with its file from wayside fleet add; " +
+	"if a gateway is set up and does not report within a minute, see wayside status there"
+
+func isInvited(g report.Gateway) bool { return g.State == report.StateInvited }
+
 func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName, checks *report.Checks) error {
 	r, err := f.openReader(ctx, env, topic)
 	switch {
@@ -145,6 +153,8 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	switch err := env.PrintResult(*f.asJSON, latest, func() { latest.Print(env.Stdout) }); {
 	case err != nil:
 		return err
+	case len(latest.Devices) == 0 && slices.ContainsFunc(latest.WithoutRecord, isInvited):
+		return exit.New(exit.Failure, "no status records", topic.String(), notJoinedAdvice)
 	case len(latest.Devices) == 0:
 		return exit.New(exit.Failure, "no status records", topic.String(), noRecordsAdvice)
 	case latest.Unhealthy > 0:

@@ -29,6 +29,7 @@ const answerInterval = 500 * time.Millisecond
 type rollout struct {
 	force bool
 	wait  time.Duration
+	warn  func([]string)
 
 	tenant  *cloudadmin.Tenant
 	records *report.Reader
@@ -53,7 +54,7 @@ func applyCommand(env *command.Env) *cobra.Command {
 			return command.Exactly("FILE")(c, args[:min(len(args), 1)])
 		},
 	}
-	r := &rollout{wait: time.Minute}
+	r := &rollout{wait: time.Minute, warn: env.Warn}
 	c.Flags().BoolVar(&r.force, "force", false, "apply a valid file despite the reasons of config apply to refuse it")
 	c.Flags().Var((*command.Duration)(&r.wait), "wait", "wait up to `DURATION` for the gateways that are online")
 	asJSON := command.JSONFlag(c)
@@ -102,6 +103,8 @@ func (r *rollout) run(ctx context.Context, path string, named []string) (*rollou
 	if err != nil {
 		return nil, err
 	}
+
+	r.warn(missingPrefixWarnings(r.tenant, text))
 
 	if err := r.await(ctx, result); err != nil {
 		return nil, fmt.Errorf("the file was sent, but the answers are unknown: %w; wayside fleet shows them", err)

@@ -96,6 +96,24 @@ func checkKeyPrefixes(t *cloudadmin.Tenant, file string, gateways ...string) err
 	return nil
 }
 
+// missingPrefixWarnings returns a warning for each route to a hub's readings whose keys the hub does not serve over
+// MQTT, because the route lacks a key_prefix.
+func missingPrefixWarnings(t *cloudadmin.Tenant, file string) (warnings []string) {
+	isOutsideSite := func(source string) bool { return !strings.HasPrefix(source, "site/") }
+
+	for _, r := range routesOf(file) {
+		to, _ := edge.ParseTopicName(r.To) // A name that depends on the gateway is not that of a hub's readings.
+		isToHub := t.IsHub && to == t.Topic(fleet.PlantNamespace, fleet.ReadingsTopic)
+		if isToHub && r.KeyPrefix == "" && slices.ContainsFunc(r.sources(), isOutsideSite) {
+			warnings = append(warnings, fmt.Sprintf("the route from %s has no key_prefix, so the hub stores its "+
+				`readings, but MQTT programs do not get them below site/; add key_prefix: "site/{edge}/"`,
+				strings.Join(r.sources(), ", ")))
+		}
+	}
+
+	return warnings
+}
+
 // furtherTopics returns the topics in the namespace plant to which a gateway with the fleet's file forwards, apart from
 // that for its readings. It cannot know those whose names depend on a local topic.
 func furtherTopics(t *cloudadmin.Tenant, file, gateway string) (topics []string) {

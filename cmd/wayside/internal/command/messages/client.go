@@ -41,11 +41,15 @@ type ClientFlags struct {
 	verbose bool
 
 	cloud    bool // the command is meant for the cloud
+	localHub bool // the cloud is the hub on this machine
 	unstored bool // a resolved MQTT name or filter includes messages that are not stored
 }
 
 // NewCloudFlags returns the flags for a command that is meant for the cloud. Their errors give advice about the cloud.
 func NewCloudFlags() *ClientFlags { return &ClientFlags{cloud: true} }
+
+// AdviseOnLocalHub makes the errors give advice about the hub on this machine.
+func (f *ClientFlags) AdviseOnLocalHub() { f.localHub = true }
 
 // URL returns the broker's service URL, which may list several hosts. It is set once the command runs, but not checked.
 func (f *ClientFlags) URL() string { return f.url }
@@ -79,7 +83,9 @@ func (f *ClientFlags) FindHost(ctx context.Context, credentials adminclient.Cred
 
 	if err := host.DialAny(ctx, hosts...); err != nil {
 		advice := "check that a broker is running at this address; to use another, set --url or pass -c FILE"
-		if f.cloud {
+		if f.localHub {
+			advice = "start the hub, for example with sudo systemctl start wayside"
+		} else if f.cloud {
 			advice = "check that --url names the cloud, and that the cloud is running"
 		}
 
@@ -157,9 +163,14 @@ func (f *ClientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 
 // dialer returns a dialer for --url, whose errors name the flags of a command instead of the uplink's settings.
 func (f *ClientFlags) dialer(credentials adminclient.Credentials) *cloud.Dialer {
+	local := "on the gateway, use sudo and omit --url"
+	if f.localHub {
+		local = "on a hub, run this command with sudo"
+	}
+
 	return cloud.NewDialer(cloud.DialConfig{URL: f.url, Auth: credentials.PulsarAuth(), Wording: cloud.Wording{
 		Peer:             "the broker",
-		Credentials:      "with --token-file or --user NAME; on the gateway, use sudo and omit --url",
+		Credentials:      "with --token-file or --user NAME; " + local,
 		CAFile:           "--ca-file",
 		WrongName:        "use a name from the certificate in --url",
 		NeedsCertificate: "this command cannot present one",
