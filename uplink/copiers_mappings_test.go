@@ -6,6 +6,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/pattern"
+	"wayside/uplink/internal/plan"
+	"wayside/uplink/internal/priority"
 	"wayside/wire/pulsarpb"
 )
 
@@ -68,4 +70,34 @@ func TestOtherNamesDoNotWaitForTheBacklogOfAFormerMapping(t *testing.T) {
 	fx.remap("other", "mqtt", routes...)
 	fx.sendMapped("a/1", 0, 1)
 	fx.expect("out", 1)
+}
+
+// A client that still names the former topic creates it again.
+func TestQueueDoesNotWaitForAFormerTopicThatIsCreatedAgain(t *testing.T) {
+	t.Parallel()
+	all := Route{MQTT: "#", To: "out"}
+
+	for name, topics := range map[string][2]string{"a mapping": {"mapped", "mqtt"}, "all names": {"mapped", "mapped"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newMQTTFixture(t)
+			fx.remap(topics[0], topics[1], all)
+			fx.remap("mqtt", "mqtt", all)
+			fx.up.copiers.stop()
+
+			var current *plan.Plan
+			for _, c := range fx.up.copiers.all() {
+				if c.Plan.Active() {
+					current = &c.Plan
+				} else {
+					fx.up.copiers.run(t.Context(), c) // returns at once, because its source is missing
+				}
+			}
+
+			fx.topic("mapped")
+			if fx.up.drainOrder.awaitsRemapped(t.Context(), current.Queue(priority.Normal), current.Last().Number) {
+				t.Error("the queue waits for a copier that has ended")
+			}
+		})
+	}
 }
