@@ -77,9 +77,38 @@ func (a *acceptedPasswords) conceal(text string) string {
 	return concealed.String() + text[copied:]
 }
 
-// Conceal returns text without tokens, and without the passwords that the Provider has accepted, if they have at least
-// clients.MinSecret bytes. A client can put either into any name that it chooses. Conceal does not block, and its time
-// does not depend on the number of users.
+// generatedLength is the length of a result of GeneratePassword, whose alphabet is that of base32.
+const generatedLength = 26
+
+func isBase32(c byte) bool { return ('A' <= c && c <= 'Z') || ('2' <= c && c <= '7') }
+
+// ConcealGenerated replaces everything in text that has the form of a result of GeneratePassword with mask. That needs
+// no login, so it covers the names that an earlier process has stored. A random ID that the log should show must
+// therefore have another form.
+func ConcealGenerated(text, mask string) string {
+	var concealed strings.Builder
+	copied := 0
+
+	for start := 0; start+generatedLength <= len(text); {
+		end := start
+		for end < len(text) && isBase32(text[end]) {
+			end++
+		}
+
+		if end-start >= generatedLength {
+			concealed.WriteString(text[copied:start] + mask)
+			copied = end
+		}
+
+		start = end + 1
+	}
+
+	return concealed.String() + text[copied:]
+}
+
+// Conceal returns text without tokens, generated passwords, and the other passwords that the Provider has accepted, if
+// they have at least clients.MinSecret bytes. A client can put any of them into a name that it chooses. Conceal does
+// not block, and its time does not depend on the number of users.
 func (p *Provider) Conceal(text string) string {
-	return clients.ConcealTokens(p.accepted.conceal(text))
+	return ConcealGenerated(clients.ConcealTokens(p.accepted.conceal(text)), clients.Redacted)
 }

@@ -37,3 +37,19 @@ func TestConcealHidesAcceptedPasswordsAndTokens(t *testing.T) {
 		}
 	}
 }
+
+func TestConcealHidesAGeneratedPasswordBeforeItsUserLogsIn(t *testing.T) {
+	password, hash := GeneratePassword()
+	p := New(Config{Htpasswd: static([]byte("plug:" + hash + "\n"))})
+
+	for text, want := range map[string]string{
+		password:                          "[redacted]",
+		"a/" + password + "/" + password:  "a/[redacted]/[redacted]",
+		"app-PLUG2" + password + "X-temp": "app-[redacted]-temp",
+		"BOILER2/SUPPLYWATERTEMPERATURE":  "BOILER2/SUPPLYWATERTEMPERATURE",
+	} {
+		if got := p.Conceal(text); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

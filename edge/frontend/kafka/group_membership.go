@@ -241,7 +241,7 @@ func (c *client) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 	r := group.JoinRequest{
 		MemberID: req.MemberID,
 		NewID: strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" +
-			rand.Text(),
+			strings.ToLower(rand.Text()), // the log would mask capitals as a password
 		RequireID:      req.Version >= 4,
 		ClientID:       c.clientID,
 		Host:           c.host,

@@ -13,6 +13,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/textfile"
 	"wayside/edge/admin/history"
+	"wayside/edge/conn/auth"
 )
 
 const (
@@ -121,7 +122,7 @@ func (r redactor) secrets(text string) string {
 		text = pattern.ReplaceAllString(text, "${1}"+mask+"${2}")
 	}
 
-	return text
+	return auth.ConcealGenerated(text, mask)
 }
 
 // prose masks secrets and quotations in a message or an error text.

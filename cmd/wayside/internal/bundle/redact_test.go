@@ -39,6 +39,13 @@ func TestProxyPasswordIsMasked(t *testing.T) {
 	}
 }
 
+func TestGeneratedPasswordInANameIsMasked(t *testing.T) {
+	got, err := newRedactor(&config.Config{}, "").json([]byte(`{"subscription":"app-K5XW4ZDFOJTHK3DQMFZXG53POI"}`))
+	if err != nil || !strings.Contains(got, `"app-***"`) {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
+
 func TestJSONLosesMessageContentsAndMQTTTopics(t *testing.T) {
 	got, err := newRedactor(&config.Config{}, "").json([]byte(`{"big":9007199254740993,"lastValue":{"t":21.5},"list":[
 		{"protocol":"mqtt","topics":["a/b"],"topic":"a/b"},{"protocol":"pulsar","topic":"t","key":"k"}]}`))
