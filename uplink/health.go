@@ -31,7 +31,7 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 		sum.repeated += sameID
 	}
 
-	sum.nameConflicts = u.single.nameConflicts.Load()
+	sum.nameConflicts = u.single.nameConflicts.Load() + u.records.nameConflicts.Load()
 	for _, c := range u.totals {
 		total := c.Load()
 		alteredBy := c.AlteredBy()

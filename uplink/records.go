@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -14,6 +15,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/cloud"
 	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/forward"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
@@ -58,6 +60,8 @@ type RecordSender struct {
 	shared   *resources
 	isPaused func() bool    // reports whether the whole uplink is paused; takes Uplink.mu
 	to       edge.TopicName // zero if no records are sent
+
+	nameConflicts atomic.Int64 // see recordRun.checkSequence
 
 	mu      sync.Mutex
 	status  api.RecordStatus
@@ -200,6 +204,16 @@ type recordRun struct {
 	reconnected bool // Connected has become true since the last record
 	// nextReconnect is when a reconnect may cause a record again. One per interval bounds the cost of a flapping link.
 	nextReconnect time.Time
+
+	last      recordSequence // of the last record that may have been sent
+	foreignAt time.Time      // when the cloud last had a sequence ID that this process has not sent, or zero
+}
+
+// recordSequence is a sequence ID, and the producer that it belongs to.
+type recordSequence struct {
+	to         edge.TopicName
+	generation uint64
+	id         int64
 }
 
 // settle delays the next record until the forwarders have tried to connect. Otherwise it would report an outage
@@ -356,6 +370,7 @@ func (r *recordRun) publish(brokers *cloud.BrokerSet, stopping bool) error {
 			Type:       pulsarpb.Schema_Json.Enum(),
 			SchemaData: api.RecordSchema(),
 		},
+		Opened: func(highest int64) { r.checkSequence(to, highest, time.Now()) },
 		Payload: func() []byte {
 			asked = r.timesAsked()
 			record = r.build()
@@ -375,6 +390,25 @@ func (r *recordRun) publish(brokers *cloud.BrokerSet, stopping bool) error {
 	}
 
 	return err
+}
+
+// checkSequence counts a conflict if another sender keeps publishing records between those of this process. Only the
+// gateway can see that at all times, because compaction leaves one record for both. A single foreign ID is no proof: a
+// restored cloud can report one too.
+func (r *recordRun) checkSequence(to edge.TopicName, highest int64, now time.Time) {
+	isForeign := r.last.to == to && r.last.generation == r.generation && highest > r.last.id
+	r.last = recordSequence{to: to, generation: r.generation, id: highest + 1}
+	if !isForeign {
+		return
+	}
+
+	if !r.foreignAt.IsZero() && now.Sub(r.foreignAt) < 2*api.MaxRecordInterval {
+		r.nameConflicts.Add(1)
+		r.shared.opts.Logger.Warn("another sender publishes status records under this gateway's name",
+			"topic", to.String(), "causes", forward.ConflictCauses)
+	}
+
+	r.foreignAt = now
 }
 
 // setResult counts an attempt that began at the given time. reason is "" after a success. It logs the first failure and

@@ -80,6 +80,28 @@ func TestRecordsFollowHealthAndSurviveDeduplicationAfterARestart(t *testing.T) {
 	}
 }
 
+func TestGatewayReportsASecondSenderOfItsRecords(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Millisecond))
+	fx.runRecords(nil)
+	fx.awaitRecords("status", 1)
+
+	// Each step is the highest sequence ID that the next record finds.
+	for i, step := range []struct{ highest, conflicts int64 }{
+		{0, 0},  // its own
+		{-1, 0}, // the cloud has forgotten the name
+		{7, 0},  // the cloud was restored
+		{8, 0},
+		{10, 1},
+	} {
+		fx.cloud.until(t, "the producer to close", func() bool { return len(fx.cloud.names) == 0 })
+		fx.cloud.set(func() { fx.cloud.forgeLocked(step.highest) })
+		fx.up.Records().SendSoon()
+		fx.awaitRecords("status", int64(i+2))
+		fx.wantIncidents("uplink_edge_id_conflict", step.conflicts)
+	}
+}
+
 func TestRecordsGoToOnePartition(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, withRecords(10*time.Millisecond, time.Hour))

@@ -20,6 +20,8 @@ type SingleMessage struct {
 	Schema   *pulsarpb.Schema
 	// Payload is called once, when the cloud has accepted the producer.
 	Payload func() []byte
+	// Opened, if not nil, is called before Payload with the highest sequence ID that the cloud has for Producer, or -1.
+	Opened func(highest int64)
 }
 
 // ErrDuplicate means that the cloud has dropped a message because of its sequence ID.
@@ -32,6 +34,10 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 	p, err := s.openProducer(m.Topic, m.Producer, m.Schema)
 	if err != nil {
 		return err
+	}
+
+	if m.Opened != nil {
+		m.Opened(p.lastSequence)
 	}
 
 	if err := p.send(KeyedMessage{m.Key, m.Payload()}); err != nil {
