@@ -3,6 +3,8 @@ package uplink
 import (
 	"testing"
 	"time"
+
+	"wayside/edge/broker"
 )
 
 func TestDownlinkReportsAnOutageInWhichTheCloudMayHaveDeletedCommands(t *testing.T) {
@@ -51,4 +53,39 @@ func TestDownlinkReportsAnOutageInWhichTheCloudMayHaveDeletedCommands(t *testing
 			fx.wantIncidents("commands_deleted", 0)
 		})
 	}
+}
+
+func TestDownlinkTakesNoStepOfTheClockForAnOutage(t *testing.T) {
+	t.Parallel()
+	cloud := startFakeSource(t)
+	cloud.publish(plainEntry("before"))
+	clock, read := clockAt("2026-12-30 10:00")
+	fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) {
+		o.Clock = read
+		o.Store = nil // the fixture sets its own
+	})
+	fx.eventually("all acknowledgements", cloud.allAcked)
+
+	// The gateway boots with a clock that is behind, and subscribes before NTP answers.
+	options := fx.up.opts
+	fx.brokerOptions = func(o *broker.Options) {
+		o.Boot = 1
+		o.Clock = read
+		o.SinceBoot = func() time.Duration { return time.Minute }
+		o.Synchronized = func() bool { return read().Year() > 2026 }
+	}
+	fx.restart(options)
+	fx.downlinkStatus(hasSubscribed)
+	fx.stop()
+
+	clock.Add(int64((8 * 24 * time.Hour).Seconds()))
+	cloud.locked(func() {
+		cloud.entries = append(cloud.entries, sourceEntry{data: plainEntry("meanwhile")})
+		cloud.acked[1] = true
+	})
+
+	fx.store = fx.store.Reopen()
+	fx.start(options)
+	fx.downlinkStatus(hasSubscribed)
+	fx.wantIncidents("commands_deleted", 0)
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/route"
 )
@@ -21,8 +22,21 @@ const (
 
 // outage is the time between two subscriptions.
 type outage struct {
-	began time.Time // on the wall clock
-	ended time.Time // monotonic, because the wall clock may not be set yet
+	began   time.Time      // on the wall clock, which may have been wrong
+	beganAt edge.Timestamp // when that clock was read; zero if unknown
+	ended   time.Time      // monotonic, because the wall clock may not be set yet
+}
+
+// reached returns the present Reached and ReachedAt of a route.Cluster. They change only with a step or a boot.
+func (w *Worker) reached() (int64, edge.Timestamp) {
+	last := &w.lastOpened.Cluster
+	wall := w.cfg.Clock().Truncate(reachedStep).UnixMilli()
+	now := w.cfg.Broker.Clock().Now()
+	if wall == last.Reached && now.Boot == last.ReachedAt.Boot {
+		return wall, last.ReachedAt
+	}
+
+	return wall, now
 }
 
 // findOutage sets s.outage. last is the state from before s, whose replays must be planned.
@@ -34,7 +48,9 @@ func (s *subscription) findOutage(d *route.DownlinkRule, last route.Opened) {
 	})
 
 	if isSame && hasMoved && last.Cluster.Reached != 0 {
-		s.outage = &outage{began: time.UnixMilli(last.Cluster.Reached), ended: time.Now()}
+		s.outage = &outage{
+			began: time.UnixMilli(last.Cluster.Reached), beganAt: last.Cluster.ReachedAt, ended: time.Now(),
+		}
 	}
 }
 
@@ -45,12 +61,15 @@ func (w *Worker) reportOutage(s *subscription) {
 	}
 
 	deletedUpTo := w.cfg.Clock().Add(-time.Since(s.outage.ended) - commandTTL)
-	if deletedUpTo.Before(s.outage.began) {
+	monitor := w.cfg.Broker.Clock()
+	monitor.Check() // a step that deletedUpTo includes must be in the correction too
+	began := s.outage.began.Add(time.Duration(monitor.Correction(s.outage.beganAt)) * time.Millisecond)
+	if deletedUpTo.Before(began) {
 		return
 	}
 
 	w.count(func(status *api.DownlinkStatus) { status.LongOutages++ })
 	w.cfg.Logger.Warn("the cloud may have deleted commands during an outage; send those again that are still needed",
-		"from", w.rule.Source.String(), "sent_after", s.outage.began.UTC(), "sent_before", deletedUpTo.UTC())
+		"from", w.rule.Source.String(), "sent_after", began.UTC(), "sent_before", deletedUpTo.UTC())
 	s.outage = nil
 }

@@ -317,7 +317,7 @@ func (w *Worker) savePositions(s *subscription) {
 	}
 
 	now.Cluster = s.cluster
-	now.Cluster.Reached = w.cfg.Clock().Truncate(reachedStep).UnixMilli()
+	now.Cluster.Reached, now.Cluster.ReachedAt = w.reached()
 	now.Cluster.Samples = maps.Clone(s.cluster.Samples)
 
 	if w.unsaved || !reflect.DeepEqual(now, w.lastOpened) {

@@ -307,6 +307,8 @@ type Cluster struct {
 	Samples map[int]Samples
 	// Reached is about when the subscription was last open, in Unix milliseconds, or 0 if that is unknown.
 	Reached int64 `json:",omitempty"`
+	// ReachedAt is the instant at which Reached was read from the clock, so that a later step can correct it.
+	ReachedAt edge.Timestamp `json:",omitzero"`
 }
 
 // Samples describes the entries that a downlink has received from one partition.
