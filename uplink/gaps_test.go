@@ -124,6 +124,59 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	})
 }
 
+// A full list merges a new gap into its last one, whose record then gets no receipt.
+func TestGapThatGrowsDuringARoundIsReportedOnce(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Second })
+	fx.publish("in-a", 0, 200)
+	fx.awaitDrained("in-a")
+
+	subscriptions := fx.topic("in-a").Subscriptions()
+	lose := func(gaps ...edge.Gap) {
+		if err := subscriptions.AddGaps(t.Context(), "wayside.uplink.in-any", gaps, false); err != nil {
+			t.Error(err)
+		}
+	}
+
+	var hasGrown, hasWithheld bool
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
+			switch {
+			case !hasGrown:
+				hasGrown = true
+				lose(edge.Gap{First: 190, Last: 190, Bytes: 1})
+			case s.label >= 150 && !hasWithheld:
+				hasWithheld = true
+				return answerNothing
+			}
+
+			return answerReceipt
+		}
+	})
+
+	var full []edge.Gap
+	for i := range uint64(16) {
+		full = append(full, edge.Gap{First: 10 * i, Last: 10 * i, Bytes: 1})
+	}
+
+	lose(full...)
+
+	var messages, last uint64
+	fx.cloud.until(t, "the record of the last gap", func() bool {
+		messages = 0
+		for _, g := range fx.gapRecords() {
+			messages += g.Messages
+			last = g.To
+		}
+
+		return last == 190
+	})
+
+	if messages != 17 {
+		t.Errorf("the records count %d messages, want 17", messages)
+	}
+}
+
 // Crashes between a drop and the receipt of its gap record lose no record. A batch that had arrived
 // is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {

@@ -173,8 +173,14 @@ func (gr *gapRound) reportIdleCursor(o *orphan) error {
 	o.stored.IncarnationID = t.IncarnationID()
 	gaps, err := t.Subscriptions().Gaps(gr.ctx, o.stored.Subscription)
 
-	for i := 0; err == nil && i < len(gaps) && gr.sendOrphaned(o, &gaps[i]); i++ {
-		err = t.Subscriptions().AckGap(gr.ctx, o.stored.Subscription, gaps[i])
+	for range len(gaps) { // only the first one at any time; see reportPassed
+		if err != nil || len(gaps) == 0 || !gr.sendOrphaned(o, &gaps[0]) {
+			break
+		}
+
+		if err = t.Subscriptions().AckGap(gr.ctx, o.stored.Subscription, gaps[0]); err == nil {
+			gaps, err = t.Subscriptions().Gaps(gr.ctx, o.stored.Subscription)
+		}
 	}
 
 	return err

@@ -72,16 +72,17 @@ func (l *GapList) add(g gap) {
 	*l = l.insert(i, g)
 }
 
-// insert puts g at index i, or merges it with a neighbor.
+// insert puts g at index i, or merges it with a neighbor. A full list spares its first gap if it can, because the
+// cloud may have that record already.
 func (l GapList) insert(i int, g gap) GapList {
 	switch {
-	case i > 0 && (l[i-1].canAbsorb(&g) || len(l) >= maxGaps):
+	case i > 0 && l[i-1].canAbsorb(&g), i > 1 && len(l) >= maxGaps:
 		l[i-1].absorb(&g)
 	case len(l) >= maxGaps:
-		g.Reason = l[0].Reason
-		g.reported = l[0].reported
-		g.absorb(&l[0])
-		l[0] = g
+		g.Reason = l[i].Reason
+		g.reported = l[i].reported
+		g.absorb(&l[i])
+		l[i] = g
 	default:
 		return slices.Insert(l, i, g)
 	}

@@ -165,3 +165,13 @@ func TestRestOfAReportedGapCountsOnlyItsDroppedMessages(t *testing.T) {
 		t.Errorf("got %+v, want 10 messages up to 209", got)
 	}
 }
+
+func TestFullGapListKeepsTheGapThatIsBeingReported(t *testing.T) {
+	l := fullGapList()
+	sent := l.Report()[0]
+	l.Add(edge.Gap{First: 1, Last: 4})
+
+	if l[0].Gap != sent || l.Messages() != maxGaps+4 {
+		t.Errorf("got %+v, want it to begin with %+v and to have %d messages", l, sent, maxGaps+4)
+	}
+}
