@@ -64,7 +64,7 @@ func (a *beforeEntrySyncState) hasBacklog() bool { return a.passed < a.leftToLog
 func (r *router) mayRouteBeforeEntrySyncLocked(p *publish) bool {
 	s := r.log.srv
 	isEligible := s.opts.SharesSyncs && p.qos == 1 && p.conn != nil
-	isReplaying := r.routed.Less(r.replayEnd)
+	isReplaying := r.routed.Less(r.replayEnd) || s.former.isPendingLocked()
 	wouldOvertake := s.queues.Stalled() || r.beforeEntrySync.hasBacklog()
 
 	return isEligible && !isReplaying && !wouldOvertake

@@ -36,6 +36,7 @@ type predecessor struct {
 type predecessors struct {
 	inOrder, held, leftUnsynced, leftStored *predecessor
 	foreign                                 *foreignEntry
+	inFormerBacklog                         bool
 }
 
 func (ps *predecessors) own() [4]*predecessor {
@@ -137,6 +138,13 @@ func (r *router) noteUnreplayedLocked(e *edge.Entry) {
 		return
 	}
 
+	if r.formerIndex(e.Position) >= 0 {
+		names := &r.log.srv.former.names
+		eachPlainName(e.Data, r.defaultTopicAt(e.Position), func(name []byte) { names.put(name, &struct{}{}) })
+
+		return
+	}
+
 	unreplayed := &predecessor{position: e.Position}
 	eachPlainName(e.Data, r.log.defaultTopic, func(name []byte) { r.postponed.leftStored.put(name, unreplayed) })
 }
@@ -152,6 +160,7 @@ func (r *router) findPredecessorsLocked(p *publish, follows *foreignEntry) (afte
 	after.held = r.log.lastHeldLocked(p)
 	after.leftUnsynced = r.postponed.leftUnsynced.find(name)
 	after.leftStored = r.postponed.leftStored.find(name)
+	after.inFormerBacklog = r.log.srv.former.names.find(name) != nil
 	if follows != nil {
 		after.foreign = r.foreign.findExact(name)
 	}
@@ -203,7 +212,7 @@ func (r *router) mustWaitLocked(after *predecessors, clientID string) bool {
 		}
 	}
 
-	return r.isForeignAheadLocked(after.foreign)
+	return r.isForeignAheadLocked(after.foreign) || (after.inFormerBacklog && r.log.srv.former.isPendingLocked())
 }
 
 func (r *router) isAheadLocked(e *predecessor, clientID string) bool {
