@@ -1,7 +1,9 @@
 package uplink
 
 import (
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"wayside/edge"
@@ -100,4 +102,36 @@ func TestQueueDoesNotWaitForAFormerTopicThatIsCreatedAgain(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRemappedNameWaitsForACopierThatFails(t *testing.T) {
+	t.Parallel()
+	all := Route{MQTT: "#", To: "out"}
+	fx := newMQTTFixture(t, all)
+	fx.setPaused("", true)
+
+	// A terminated queue refuses the copies.
+	queue := fx.up.copiers.all()[0].Plan.Queue(priority.Normal)
+	if _, err := fx.broker.Terminate(t.Context(), queue); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.sendMapped("a/1", 0, 1)
+	fx.remap("mapped", "mqtt", all)
+	fx.sendMapped("a/1", 1, 1)
+	fx.eventually("a failed copy", func() bool { return fx.up.copiers.find(queue).failure.Load() != nil })
+
+	fx.setPaused("", false)
+	fx.cloud.until(t, "the new queue to wait", func() bool {
+		return slices.ContainsFunc(fx.up.Status().Topics, func(s TopicStatus) bool {
+			return s.Sent > 0 || strings.Contains(s.Reason, "waits for the backlog")
+		})
+	})
+	fx.holds("out", "")
+
+	if err := fx.broker.Delete(t.Context(), queue, true); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.expect("out", 2)
 }

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/priority"
@@ -28,7 +29,7 @@ type drainOrder struct {
 func (d *drainOrder) limit(
 	ctx context.Context, name edge.TopicName, r *route.Rule, target edge.TopicName,
 ) edge.Position {
-	limit := edge.Latest
+	limit := d.acknowledgedLimit(ctx, name, target)
 	source := name.Source()
 	for _, c := range d.copiers.all() {
 		if c.Plan.Source == source && c.Plan.Last().Target == target {
@@ -56,6 +57,36 @@ func (d *drainOrder) limit(
 	}
 
 	return limit
+}
+
+// acknowledgedLimit is the part of limit that route.ForwardAcknowledged causes for a queue which a route with From
+// sends. The route's subscription is on the source, so the queue's cursor cannot follow it.
+func (d *drainOrder) acknowledgedLimit(ctx context.Context, name, target edge.TopicName) edge.Position {
+	if !name.IsRouteQueue() {
+		return edge.Latest
+	}
+
+	routes := d.routes()
+	matching := routes.Match(name.Source())
+	i := slices.IndexFunc(matching, func(r *route.Rule) bool { return routes.Target(r, name.Source()) == target })
+	if i < 0 || matching[i].Forward != route.ForwardAcknowledged {
+		return edge.Latest
+	}
+
+	var next []edge.Position
+	err := d.broker.WithTopic(ctx, name.Source(), broker.MustExist, func(source *topic.Topic) (err error) {
+		next, err = source.Subscriptions().Unacked(ctx, matching[i].Subscription, edge.Earliest, 1)
+		return err
+	})
+
+	switch {
+	case err != nil && d.broker.Exists(name.Source()): // the route also waits for a missing subscription
+		return edge.Earliest
+	case len(next) == 0:
+		return edge.Latest
+	}
+
+	return next[0].Before()
 }
 
 // copierLimit is the part of limit that a copier with the same source and target causes.
@@ -145,8 +176,8 @@ func (d *drainOrder) awaitsRemapped(ctx context.Context, queue edge.TopicName, p
 			return false
 		}
 
-		// A copier that fails may need the disk space that the waiting queue takes.
-		if c.failure.Load() == nil && c.MayCopyUpTo(last, prio) {
+		// A copier that fails holds up these messages, as it would if they were still in its own source.
+		if c.MayCopyUpTo(last, prio) {
 			return true
 		}
 
@@ -183,7 +214,7 @@ type fence struct {
 	cleared uint64
 }
 
-// holds reports whether older messages on another topic must be sent before the entry e of f.
+// holds reports whether the entry e of f must wait for older messages on another topic, or for an acknowledgement.
 // It may block on the store. A batch of a copier takes its turn at the position of its last message, here and in
 // oldestUnsent.
 func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Entry) bool {

@@ -96,7 +96,7 @@ func (t *Table) queueRule(p *plan.Plan, prio priority.Priority) *Rule {
 	otherTarget := func(r *Rule) bool { return t.Target(r, p.Source) != p.Last().Target }
 	if from := slices.DeleteFunc(t.Match(p.Source), otherTarget); len(from) > 0 {
 		r := from[0].ForBacklogOnly()
-		r.Forward = ForwardStored // the queue does not have its subscription
+		r.Forward = ForwardStored // the subscription is on the source, so the uplink holds the queue instead
 		r.Subscription = ""
 		return r
 	}
