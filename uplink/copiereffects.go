@@ -49,6 +49,14 @@ func unselectedEffects(former []plan.Plan, t *route.Table) (effects []string) {
 		}
 	}
 
+	for _, p := range t.Copiers[min(len(former), len(t.Copiers)):] {
+		if !p.Active() {
+			effects = append(effects, fmt.Sprintf(
+				"the route to %s also sends the stored messages that its former mqtt routes did not select",
+				p.Last().Target))
+		}
+	}
+
 	return effects
 }
 

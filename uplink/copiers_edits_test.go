@@ -7,8 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge"
 	"wayside/edge/pattern"
+	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/priority"
+	"wayside/uplink/internal/route"
 )
 
 func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
@@ -435,4 +438,70 @@ func TestReturnToFromSendsOnlyWhatWasNotSelectedMeanwhile(t *testing.T) {
 	fx.setPaused("", false)
 	fx.settle()
 	fx.holds("out", "0 1 2 3")
+}
+
+func TestRouteWithFromSendsAFormerTargetWhatWasNotSelectedForIt(t *testing.T) {
+	t.Parallel()
+	moved := Route{MQTT: "a/#", To: "two"}
+	from := Route{From: "mqtt", To: "one"}
+
+	for name, add := range map[string]func(*mqttFixture){
+		"at a reload":   func(fx *mqttFixture) { fx.reload(moved, from) },
+		"after a crash": func(fx *mqttFixture) { fx.crash(moved, from) },
+		"twice":         func(fx *mqttFixture) { fx.reload(moved, from); fx.reload(moved); fx.reload(moved, from) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
+			fx.send(0, "a/1", "b/1")
+			fx.settle()
+
+			fx.setPaused("", true)
+			fx.send(2, "a/1", "b/1")
+			fx.reload(moved)
+			fx.send(4, "b/1")
+			add(fx)
+			fx.send(5, "a/1")
+			fx.crash(moved, from)
+			fx.setPaused("", false)
+			fx.settle()
+
+			fx.reload(moved, from)
+			fx.settle()
+			fx.holds("one", "0 1 3 4 5")
+			fx.holds("two", "2 5")
+		})
+	}
+}
+
+func TestQueueWaitsForTheSubscriptionOfTheRouteThatHasReplacedItsFilter(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	source := fx.topic("mqtt")
+	if err := source.Subscriptions().Create(fx.context(), "worker", edge.Earliest); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.send(0, "b/1")
+	first := source.Ledgers().End()
+	fx.send(1, "b/1")
+	fx.reload(Route{From: "mqtt", To: "out", Forward: route.ForwardAcknowledged, Subscription: "worker"})
+
+	worker, err := source.Subscribe(fx.context(),
+		edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, make(receiver), local.Peer)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	defer worker.Close()
+
+	worker.Ack([]edge.AckID{{Position: first}}, true, nil)
+	fx.eventually("the queue to wait after the first message", func() bool {
+		waits := func(s TopicStatus) bool { return s.Sent == 1 && strings.Contains(s.Reason, "waits for") }
+		return slices.ContainsFunc(fx.up.Status().Topics, waits) || texts(fx.cloud.frames(t, "out", 0)) == "0 1"
+	})
+	fx.holds("out", "0")
+
+	worker.Ack([]edge.AckID{{Position: source.Ledgers().End()}}, true, nil)
+	fx.expect("out", 2)
 }

@@ -81,6 +81,31 @@ func (e *Edit) Apply(former []Plan) []Plan {
 		}
 	}
 
+	return e.completeFormerTargets(plans)
+}
+
+// completeFormerTargets adds a plan for each target that a plan has left, if complete finds work for it there.
+func (e *Edit) completeFormerTargets(plans []Plan) []Plan {
+	for _, p := range slices.Clone(plans) {
+		for _, pass := range slices.Backward(p.Passes) {
+			if pass.Number == 0 || pass.Target == p.Last().Target {
+				continue
+			}
+
+			added := Plan{ID: unusedID(plans, p.Source, "#"), Source: p.Source, Restored: p.Restored, Unstarted: true}
+			pass.Number = 0
+			added.Passes = []Pass{pass}
+			if !e.IsDrained(&added) {
+				continue
+			}
+
+			added.complete(plans, e.Forwarded(&added), e.End(p.Source))
+			if added.Last().Number > 0 {
+				plans = append(plans, added)
+			}
+		}
+	}
+
 	return plans
 }
 
@@ -202,11 +227,10 @@ func sameNames(a, b Selection) bool { return a.Covers(b...) && b.Covers(a...) }
 // maxID is the length in bytes at which a filter is cut to form a Plan.ID.
 const maxID = 200
 
-// newPlan returns a plan with an ID that none of the others has.
-func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
-	first := w.Filters[0].Match
+// unusedID returns a Plan.ID for a filter and a source that none of the other plans has.
+func unusedID(others []Plan, source edge.TopicName, first string) string {
 	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
-	p := Plan{ID: first, Source: w.Source}
+	p := Plan{ID: first, Source: source}
 	collides := func() bool {
 		normal := p.Queue(priority.Normal)
 		high := p.Queue(priority.High)
@@ -217,6 +241,12 @@ func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
 		p.ID = first + "-" + strconv.Itoa(n)
 	}
 
+	return p.ID
+}
+
+// newPlan returns a plan with an ID that none of the others has.
+func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
+	p := Plan{ID: unusedID(others, w.Source, w.Filters[0].Match), Source: w.Source}
 	for _, other := range others {
 		if other.Source == w.Source {
 			p.Restored.End = edge.Max(p.Restored.End, other.Restored.End)
