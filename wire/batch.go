@@ -215,6 +215,8 @@ type SingleMessage struct {
 
 	// Origin is the stored form of a clock.Origin in the result of a rule, or nil. Only a batch can hold it.
 	Origin []byte
+	// Skipped is the number of messages that a copy has left out just before this one. Only a batch can hold it.
+	Skipped uint64
 
 	payloadSize     int32
 	hasPayloadSize  bool
@@ -296,11 +298,16 @@ func (s *SingleMessage) set(f *scanner) {
 		s.NullKey = f.v != 0
 	case f.bytes(fieldOrigin):
 		s.Origin = f.b
+	case f.varint(fieldSkipped):
+		s.Skipped = f.v
 	}
 }
 
-// fieldOrigin is Wayside's own field in SingleMessageMetadata. Clients skip it, as any unknown field of Protobuf.
-const fieldOrigin = 2000
+// These are Wayside's own fields in SingleMessageMetadata. Clients skip them, as any unknown field of Protobuf.
+const (
+	fieldOrigin  = 2000
+	fieldSkipped = 2001
+)
 
 var errListItems = fmt.Errorf("wire: more than %d properties: %w", MaxListItems, ErrTooLarge)
 
@@ -438,8 +445,8 @@ func (br *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) 
 }
 
 // SelectBatch returns a batch of the messages for which keep returns true, and their number. That is data itself if it
-// keeps all, and nil if it keeps none. The compression type and all other metadata are preserved. limit and the errors
-// are those of [BatchReader.Unpack].
+// needs no change, and nil if it keeps none. It sets SingleMessage.Skipped. The compression type and all other metadata
+// are preserved. limit and the errors are those of [BatchReader.Unpack].
 func (br *BatchReader) SelectBatch(
 	data []byte, limit int, keep func(*SingleMessage) bool,
 ) (batch []byte, n int32, err error) {
@@ -454,17 +461,29 @@ func (br *BatchReader) SelectBatch(
 	}
 
 	var plain []byte
+	var skipped uint64
+	isChanged := false
 	for before := it.rest; it.Next(); before = it.rest {
-		if !it.Message.CompactedOut && keep(&it.Message) {
-			plain = append(plain, before[:len(before)-len(it.rest)]...)
-			n++
+		if it.Message.CompactedOut || !keep(&it.Message) {
+			skipped++
+			continue
 		}
+
+		if stored := before[:len(before)-len(it.rest)]; it.Message.Skipped == skipped {
+			plain = append(plain, stored...)
+		} else {
+			plain = appendWithSkipped(plain, stored, skipped)
+			isChanged = true
+		}
+
+		skipped = 0
+		n++
 	}
 
-	switch n {
-	case 0:
+	switch {
+	case n == 0:
 		return nil, 0, nil
-	case m.NumMessages:
+	case n == m.NumMessages && !isChanged:
 		return data, n, nil
 	}
 
@@ -477,6 +496,18 @@ func (br *BatchReader) SelectBatch(
 	metadata := protowire.AppendTag(m.metadataWithSize(len(plain)), fieldNumMessages, protowire.VarintType)
 
 	return assemble(protowire.AppendVarint(metadata, uint64(n)), packed), n, nil
+}
+
+// appendWithSkipped appends a valid message of a batch with another SingleMessage.Skipped.
+func appendWithSkipped(dst, stored []byte, skipped uint64) []byte {
+	metadata, payload, _ := cutSized(stored)
+	start := len(dst) + sizeField
+
+	dst = append(dst, stored[:sizeField+len(metadata)]...)
+	dst = appendNumber(dst, fieldSkipped, skipped) // the last value counts
+	binary.BigEndian.PutUint32(dst[start-sizeField:], uint32(len(dst)-start))
+
+	return append(dst, payload...)
 }
 
 func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {

@@ -135,6 +135,7 @@ func (s *SingleMessage) AppendTo(dst []byte) []byte {
 	addNumber(8, uint64(s.SequenceID), true)
 	addNumber(9, 1, s.NullValue)
 	addNumber(10, 1, s.NullKey)
+	addNumber(fieldSkipped, s.Skipped, s.Skipped != 0)
 	if len(s.Origin) > 0 {
 		dst = appendText(dst, fieldOrigin, s.Origin)
 	}

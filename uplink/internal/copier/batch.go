@@ -39,6 +39,7 @@ type batch struct {
 	copies   int    // the number of entries added
 	messages int32
 	payload  []byte
+	serials  Serials // of the messages in payload
 
 	singleBytes   int64 // the size of the copies as separate entries
 	expectedBytes int64 // the estimated size of the entry
@@ -91,15 +92,17 @@ func (b *batch) accepts(m *edge.Message, header *wire.Message, span time.Duratio
 // add adds a batchable copy, whose compressed size is estimated as expected bytes. It keeps no reference to the
 // arguments.
 func (b *batch) add(m *edge.Message, header *wire.Message, expected int64) {
+	serials, _ := SerialsOf(&m.Meta) // copyOf has set them
 	if b.copies == 0 {
 		b.first = *m
 		b.first.Data = bytes.Clone(m.Data)
+		b.serials = serials
 	}
 
 	if holdsResults(m) {
-		b.addResults(&m.Meta, header)
+		b.addResults(&m.Meta, header, serials)
 	} else {
-		b.addReading(&m.Meta, header)
+		b.addReading(&m.Meta, header, serials)
 	}
 
 	b.last = m.Meta
@@ -110,19 +113,20 @@ func (b *batch) add(m *edge.Message, header *wire.Message, expected int64) {
 }
 
 // addReading adds a message whose only time is that of its receipt. That becomes its event time.
-func (b *batch) addReading(meta *edge.EntryMetadata, header *wire.Message) {
+func (b *batch) addReading(meta *edge.EntryMetadata, header *wire.Message, serials Serials) {
 	if b.producer == "" {
 		b.producer = string(header.ProducerName)
 	}
 
 	single, _ := header.AsSingle() // an entry of MaxBatchedBytes cannot have too many properties
 	single.EventTime = meta.PublishTime
+	b.serials.add(&single, serials.Next(&single))
 	b.payload = single.AppendTo(b.payload)
 }
 
 // addResults adds the messages of a rule's entry. Each gets the resultProperty and no event time, which tells it from
 // a reading whatever properties that has.
-func (b *batch) addResults(meta *edge.EntryMetadata, header *wire.Message) {
+func (b *batch) addResults(meta *edge.EntryMetadata, header *wire.Message, serials Serials) {
 	var reader wire.BatchReader
 	defer reader.Close()
 
@@ -134,6 +138,7 @@ func (b *batch) addResults(meta *edge.EntryMetadata, header *wire.Message) {
 
 		single.Properties = append(single.Properties, wire.Property{Key: []byte(resultProperty), Value: value})
 		single.EventTime = 0
+		b.serials.add(&single, serials.Next(&single))
 		b.payload = single.AppendTo(b.payload)
 	}
 }
@@ -153,6 +158,7 @@ func (b *batch) entry(newEncoder func() (*wire.ZstdEncoder, error)) (edge.Messag
 	meta := b.last
 	meta.ReceiveMono = meta.ReceiveTime - bootTime(&b.first.Meta)
 	meta.SequenceID = b.first.Meta.SequenceID
+	meta.Annotation = b.first.Meta.Annotation
 	meta.Messages = b.messages
 	meta.Batch = true
 

@@ -49,7 +49,7 @@ func (r *Repeats) Total() int64 {
 	return sameID + other
 }
 
-// ByID divides Total into the messages that have the ID which the original gives them, and the others.
+// ByID divides Total into the copies of messages from before a restore or a repair, and those that Add has counted.
 func (r *Repeats) ByID() (sameID, other int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -58,12 +58,9 @@ func (r *Repeats) ByID() (sameID, other int64) {
 }
 
 // countRepeat counts n copies of messages from before a restore or a repair.
-func (w *writer) countRepeat(n int64, keepsID bool) {
-	if isFirst := w.Repeated.add(w.Plan.Queue(w.prio), n, keepsID); isFirst && !keepsID {
-		w.logger().Warn("an mqtt route has queued messages from before a restore or a repair; " +
-			"the cloud may have them already, with another ID")
-	} else if isFirst {
-		w.logger().Info("an mqtt route has queued messages from before a restore; " +
-			"the cloud may have them already, with the same ID")
+func (w *writer) countRepeat(n int64) {
+	if isFirst := w.Repeated.add(w.Plan.Queue(w.prio), n, true); isFirst {
+		w.logger().Info("an mqtt route has queued messages from before a restore or a repair; " +
+			"the cloud may have them already, and the loader discards such repeats")
 	}
 }

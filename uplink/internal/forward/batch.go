@@ -287,6 +287,9 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		}
 	}
 
+	serials, hasSerials := copier.SerialsOf(&e.Meta)
+	m.hasSerial = hasSerials && r.Topic.IsRouteQueue() // elsewhere, the annotation is that of a front end
+
 	maxSize := r.link.opts.MaxUncompressedSize
 	tooLarge := header.Compression != 0 && int64(header.UncompressedSize) > int64(max(maxSize, len(header.Payload)))
 	if tooLarge {
@@ -301,6 +304,8 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		if err := m.keepAsStored(); err != nil {
 			return r.rejectEntry(e, "its metadata is malformed: "+err.Error())
 		}
+
+		m.serial = serials.Next(&m.SingleMessage)
 
 		return r.addMessage(&m)
 	}
@@ -324,6 +329,7 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 
 	for it.Next() {
 		m.SingleMessage = it.Message
+		m.serial = serials.Next(&m.SingleMessage)
 		if isCopierBatch {
 			m.header.ProducerName = copier.RestoreMessage(&m.entry.Meta, &m.SingleMessage, header.ProducerName)
 		}

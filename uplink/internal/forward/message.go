@@ -12,7 +12,6 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
-	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/sender"
@@ -29,6 +28,9 @@ type message struct {
 	format  *pulsarpb.MessageMetadata // see keepAsStored; nil for a plain payload
 	refusal string                    // why it cannot be sent, or ""
 	altered alterations
+
+	serial    uint64 // the edge.Serial of the message that a queue has copied
+	hasSerial bool
 }
 
 func (m *message) index() uint64 { return m.entry.Index + uint64(m.Index) }
@@ -161,13 +163,16 @@ func takesKeyPrefix(length int, isBinary bool, schema *schemaState) bool {
 // originProperty holds the ID of a message; see originID.
 const originProperty = "wayside"
 
-// originID returns LINEAGE.RUN:INDEX, which every copy of the store gives to m. The lineage separates the topics of one
-// run. The run separates the messages that got the same index, in copies of the store or after a lost tail.
+// originID returns LINEAGE.RUN:INDEX, whose edge.Serial is the same however m is sent. The lineage separates the topics
+// of one run. The run separates the messages that got the same index, in copies of the store or after a lost tail.
+//
+// In a queue, the lineage and the index are those of the queue, because gap records refer to them. RUN is then the
+// number that gives the ID the serial number of the original.
 func (s *source) originID(m *message) string {
 	lineage := edge.Lineage(s.topic().IncarnationID())
 	run := m.entry.Meta.Run
-	if s.Topic.IsRouteQueue() {
-		run = copier.RunOfID(&m.entry.Meta)
+	if m.hasSerial {
+		run = m.serial - edge.Serial(lineage, 0, m.index())
 	}
 
 	return lineage + "." + strconv.FormatUint(run, 36) + ":" + strconv.FormatUint(m.index(), 10)
@@ -212,6 +217,7 @@ func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Proper
 	input, hasInput := m.input()
 	m.EventTime = eventTime
 	m.Origin = nil // it means nothing on another machine
+	m.Skipped = 0  // nor does this
 	m.altered.addIf(unverified, api.AlteredUnverifiedTime)
 
 	m.altered.addIf(m.header.HasReplicatedFrom, api.AlteredReplicatedFrom)
