@@ -16,12 +16,31 @@ type Input struct {
 	// Restored means that a restored store has closed the window without new input. If the original has closed it too,
 	// its result covers at least the same readings.
 	Restored bool
+	// Recomputed means that the reading is from before a restore, so the original may have this result too. It is not
+	// set for a window, and is no part of the ID.
+	Recomputed bool
 }
 
-// Append appends the stored form of in: Source as 8 bytes, little-endian, Index as a varint, and the flag Restored.
+// The stored flags of an Input.
+const (
+	flagRestored = 1 << iota
+	flagRecomputed
+)
+
+// Append appends the stored form of in: Source as 8 bytes, little-endian, and Index and the flags as varints.
 func (in Input) Append(b []byte) []byte {
+	var flags int64
+	if in.Restored {
+		flags |= flagRestored
+	}
+
+	if in.Recomputed {
+		flags |= flagRecomputed
+	}
+
 	b = binary.LittleEndian.AppendUint64(b, in.Source)
-	return appendFlag(binary.AppendUvarint(b, in.Index), in.Restored)
+
+	return binary.AppendVarint(binary.AppendUvarint(b, in.Index), flags)
 }
 
 // ParseInput returns the Input that follows the stored form of an Origin in b. It returns false if there is none.
@@ -33,7 +52,10 @@ func ParseInput(b []byte) (Input, bool) {
 
 	var buffer [32]byte
 	d := varint.Decoder{Rest: b[min(len(o.Append(buffer[:0])), len(b)):]}
-	in := Input{Source: d.Fixed64(), Index: d.Uint(), Restored: d.Int() != 0}
+	in := Input{Source: d.Fixed64(), Index: d.Uint()}
+	flags := d.Int()
+	in.Restored = flags&flagRestored != 0
+	in.Recomputed = flags&flagRecomputed != 0
 
 	return in, !d.Failed()
 }

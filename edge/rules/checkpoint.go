@@ -34,8 +34,9 @@ type state struct {
 	// RestoredEnd is set from a restore or a repair of the source until the first input that came after it,
 	// and is the index of that input.
 	RestoredEnd *uint64 `json:",omitempty"`
-	// OnlyRestored is set with RestoredEnd, and lasts until the engine has processed input that came after it. That
-	// input first closes the windows that are due, which therefore still find it set.
+	// OnlyRestored means that the open windows have only readings from before a restore, which can come through another
+	// rule. It lasts until the engine has processed other input. That input first closes the windows that are due,
+	// which therefore still find it set.
 	OnlyRestored bool `json:",omitempty"`
 }
 
@@ -252,6 +253,8 @@ func stoppedTimer() *time.Timer {
 
 // process applies the rule to a message.
 func (k *sink) process(in *input) {
+	hasNoNewInput := k.OnlyRestored || k.engine.Keys() == 0
+
 	k.input = in
 	k.rejected = false
 	k.engine.Process(in.Message, k)
@@ -261,7 +264,7 @@ func (k *sink) process(in *input) {
 	}
 
 	k.input = nil
-	k.OnlyRestored = k.OnlyRestored && k.RestoredEnd != nil
+	k.OnlyRestored = hasNoNewInput && in.id.Recomputed
 	k.Next = in.Index + 1
 }
 

@@ -43,7 +43,7 @@ func TestResultsOfUnfinishedInputKeepTheirIDsAfterARestore(t *testing.T) {
 	restored := append(h.inputs("out"), h.inputs("last")...)
 
 	for i := range original {
-		if isNew := i%3 == 2; (original[i] != restored[i]) != isNew {
+		if isNew := i%3 == 2; (original[i].String() != restored[i].String()) != isNew {
 			t.Errorf("result %d has the ID %s, and after the restore %s", i, original[i], restored[i])
 		}
 	}
@@ -74,6 +74,39 @@ func TestRestoredWindowIsMarkedUnlessItHasNewInput(t *testing.T) {
 		h.expect("out", want)
 		if got := h.inputs("out")[0]; got != wantID {
 			t.Errorf("the sum %s has the ID %s, want %s", want, got, wantID)
+		}
+	}
+}
+
+// The backup has a reading that the first rule has not processed, so the window gets its result after the restore.
+func TestRestoredWindowOfResultsIsMarkedUnlessItHasNewInput(t *testing.T) {
+	t.Parallel()
+	first := copyAll
+	first.Name = "z" // processed looks at the first rule
+	first.To = "between"
+	second := sums
+	second.From = "between"
+
+	for want, next := range map[string]string{"1": "", "301": "300"} {
+		h := newHarness(t, second, first)
+		h.open()
+		h.publish("in", "1")
+		restore := h.backUp()
+		h.m.Start(h.broker)
+
+		restore()
+		results := []string{"1"}
+		if next != "" {
+			h.publish("in", next)
+			results = append(results, next)
+		}
+
+		h.expect("between", results...)
+		h.processed(int64(len(results)))
+		h.advance(2 * time.Minute)
+		h.expect("out", want)
+		if got := h.inputs("out")[0]; got.Restored != (next == "") {
+			t.Errorf("the sum %s has the ID %s", want, got)
 		}
 	}
 }

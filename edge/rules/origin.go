@@ -69,6 +69,7 @@ func (w *worker) identify(in *input, meta *edge.EntryMetadata) clock.Input {
 	}
 
 	id.Source += w.sink.workerID
+	id.Recomputed = id.Recomputed || id.Restored || w.sink.RestoredEnd != nil
 
 	return id
 }
@@ -134,6 +135,7 @@ func originOfWindow(out *engine.Output, p *engine.Program, isRestored bool) []by
 	}
 
 	id.Restored = isRestored
+	id.Recomputed = false
 
 	return id.Append(o.Append(make([]byte, 0, originBytes)))
 }
