@@ -50,10 +50,14 @@ CREATE TABLE IF NOT EXISTS gaps (id PRIMARY KEY, edge, reason, lineage, first, l
 """
 
 # A restored gateway computes some results of rules again, with the same input. A window can then lack readings, so
-# it is a repeat even if its payload differs.
+# it is a repeat even if its payload differs. If it comes first, the trigger replaces it by that of the original.
 INSERT_READING = """
-INSERT OR IGNORE INTO readings SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10
-WHERE NOT (?11 AND EXISTS (SELECT 1 FROM readings WHERE input = ?10))
+INSERT OR IGNORE INTO readings SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10 || ?11
+WHERE ?11 = '' OR NOT EXISTS (SELECT 1 FROM readings WHERE input IN (?10, ?10 || ?11))
+"""
+REPLACE_RESTORED = """
+CREATE TRIGGER IF NOT EXISTS replace_restored AFTER INSERT ON readings WHEN new.input LIKE '%:%'
+BEGIN DELETE FROM readings WHERE input = new.input || ':restored'; END
 """
 
 # A hub repeats its record of unloaded readings with a growing count. All other repeats are equal.
@@ -70,6 +74,7 @@ def prepare(db):
         if not db.execute("SELECT 1 FROM pragma_table_info('readings') WHERE name = ?", [column]).fetchall():
             db.execute(f"ALTER TABLE readings ADD COLUMN {column}")
     db.execute("CREATE UNIQUE INDEX IF NOT EXISTS readings_by_input ON readings (input, hash) WHERE input IS NOT NULL")
+    db.execute(REPLACE_RESTORED)
 
 
 def parse_time(text):
@@ -99,6 +104,12 @@ def properties_and_key(message):
         codecs.register_error("strict", codecs.strict_errors)
 
 
+def serial_of(origin):
+    """Returns the serial number of a gateway's ID, which stays the same if the gateway queues the message again."""
+    parts = re.fullmatch(r"([0-9a-f]{8})\.([0-9a-z]{1,13}):(\d{1,18})", origin)
+    return parts and str(((int(parts[1], 16) << 32) + int(parts[2], 36) + int(parts[3])) % 2**64)
+
+
 def reading_row(message, gateway, properties, key, payload):
     # Other producers set no ID. A message ID alone is not unique, because a hub and Pulsar use the same ones.
     origin = properties.get("wayside") or f"{message.message_id()}@{message.publish_timestamp()}"
@@ -111,8 +122,8 @@ def reading_row(message, gateway, properties, key, payload):
     unverified = not is_event_time or "unverified-time" in properties.get("wayside.altered", "")
     edge = gateway or properties.get("wayside.edge")
     input_id, restored, _ = properties.get("wayside.input", "").partition(":restored")
-    input_id = input_id if input_id and parts else None
-    return origin, digest, edge, lineage, index, time, key, payload, unverified, input_id, bool(restored)
+    input_id = input_id if input_id and parts else serial_of(origin)
+    return origin, digest, edge, lineage, index, time, key, payload, unverified, input_id, restored
 
 
 def gap_row(message, gateway):

@@ -235,6 +235,34 @@ func TestCloudLoaderDiscardsResultsThatAreComputedAgain(t *testing.T) {
 		publish("r:3:restored", "window that the original has not closed")
 		l.once()
 		l.wantReadings([]string{"copy", "whole window", "next window", "window that the original has not closed"})
+
+		publish("r:3", "window that the original has closed later")
+		publish("r:4:restored", "part of the last window")
+		publish("r:4", "last window")
+		publish("r:3:restored", "window that the original has not closed")
+		l.once()
+		l.wantReadings([]string{
+			"copy", "whole window", "next window", "window that the original has closed later", "last window",
+		})
+	})
+}
+
+func TestCloudLoaderDiscardsReadingsThatAreQueuedAgain(t *testing.T) {
+	withBothDatabases(t, func(t *testing.T, kind database) {
+		l := newDatabase(t, kind)
+		l.useCloud(startLoaderHub(t), 0)
+
+		// The readings are equal. The first three IDs have the same serial number.
+		for _, id := range []string{"00000001.z:5", "00000001.x:7", "00000000.1z141zw:12", "00000001.z:6"} {
+			m := sensorMessage("pump-7", "door", 0, refillStart, "open")
+			m.Properties["wayside"] = id
+			l.publish(m)
+		}
+
+		l.once()
+		if first, all := l.count("id = '00000001.z:5'"), l.count("true"); first != 1 || all != 2 {
+			t.Errorf("the table has %d rows, %d of them with the first ID; want 2 and 1", all, first)
+		}
 	})
 }
 

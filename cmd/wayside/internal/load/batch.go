@@ -14,7 +14,7 @@ type batch struct {
 	id, hash, edge, lineage, index, time, key, payload, unverifiedTime, repaired array
 
 	input, isRestored array
-	inputs            map[string]bool
+	inputs            map[string]bool // of results
 
 	readings int
 	gaps     []gapRow
@@ -34,7 +34,7 @@ func (b *batch) addGap(row gapRow) {
 func (b *batch) addReading(row *readingRow) {
 	const postgresEpoch = 946_684_800_000 // the start of the year 2000, in Unix ms
 
-	if row.input != nil {
+	if row.isResult {
 		if row.isRestored && b.inputs[*row.input] {
 			return
 		}
@@ -78,16 +78,25 @@ func (b *batch) addReading(row *readingRow) {
 	}
 }
 
-// insertReadings discards a repeat of an ID or of a rule's result. The result of a restored window is a repeat even if
-// its payload differs.
+// insertReadings discards a repeat of an ID or of an input. The result of a restored window is a repeat even if its
+// payload differs. If it comes first, its input keeps the suffix, and the result of the original replaces it.
+// Only the input of a result has a colon.
 const insertReadings = `
+WITH originals AS (
+  SELECT input FROM unnest($11::text[], $12::boolean[]) AS batch (input, is_restored)
+  WHERE input LIKE '%:%' AND NOT is_restored
+), replaced AS (
+  DELETE FROM readings WHERE input = ANY (ARRAY(SELECT input || ':restored' FROM originals))
+)
 INSERT INTO readings (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired, input)
 SELECT id, hash, edge, lineage, idx, time, key, payload, unverified_time,
-  CASE WHEN repaired IS NOT NULL THEN jsonb_or_null(repaired) END, input
+  CASE WHEN repaired IS NOT NULL THEN jsonb_or_null(repaired) END,
+  CASE WHEN is_restored THEN input || ':restored' ELSE input END
 FROM unnest($1::text[], $2::bytea[], $3::text[], $4::text[], $5::bigint[], $6::timestamptz[], $7::text[], $8::bytea[],
   $9::boolean[], $10::bytea[], $11::text[], $12::boolean[])
   AS batch (id, hash, edge, lineage, idx, time, key, payload, unverified_time, repaired, input, is_restored)
-WHERE NOT is_restored OR (SELECT true FROM readings WHERE input = batch.input LIMIT 1) IS NULL
+WHERE NOT is_restored OR (input NOT IN (SELECT input FROM originals)
+  AND (SELECT true FROM readings WHERE input IN (batch.input, batch.input || ':restored') LIMIT 1) IS NULL)
 ON CONFLICT DO NOTHING`
 
 // parameters returns those of insertReadings, in the binary format. The batch must have a reading.

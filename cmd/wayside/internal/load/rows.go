@@ -5,9 +5,11 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"iter"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
+	"wayside/edge"
 	"wayside/edge/reading"
 	"wayside/uplink/cloud"
 	"wayside/wire"
@@ -134,8 +136,9 @@ type readingRow struct {
 	payload        []byte
 	unverifiedTime bool
 	repaired       []byte  // JSON, or nil
-	input          *string // the ID of a rule's result, or nil
+	input          *string // the same in each repeat: the ID of a rule's result, or else the serial number; or nil
 
+	isResult   bool
 	isRestored bool // see reading.ParseInput
 	isUnparsed bool // see Status.Unparsed
 }
@@ -157,19 +160,21 @@ func readingOf(m *message) readingRow {
 		if lineage, index, ok := reading.ParseID(*id); ok {
 			row.lineage = new(storable(lineage))
 			row.index = index
+			row.input = serialOf(*id, lineage, index)
 		}
 	}
 
 	if input := m.property(reading.InputProperty); input != nil && row.lineage != nil {
 		id, isRestored := reading.ParseInput(*input)
 		row.input = new(storable(id))
+		row.isResult = true
 		row.isRestored = isRestored
 	}
 
 	if m.gateway != "" {
 		row.edge = new(m.gateway)
-	} else if edge := m.property("wayside.edge"); edge != nil {
-		row.edge = new(storable(*edge))
+	} else if name := m.property("wayside.edge"); name != nil {
+		row.edge = new(storable(*name))
 	}
 
 	ms, isEventTime := m.time()
@@ -186,6 +191,19 @@ func readingOf(m *message) readingRow {
 	row.isUnparsed = len(text) > 0 && (text[0] == '{' || text[0] == '[')
 
 	return row
+}
+
+// serialOf returns the edge.Serial of an ID with a lineage and an index, in decimal, or nil if no gateway has made it.
+func serialOf(id, lineage string, index int64) *string {
+	const lineageDigits = 8
+
+	text, _, _ := strings.Cut(id[len(lineage)+1:], ":")
+	run, err := strconv.ParseUint(text, 36, 64)
+	if err != nil || len(lineage) != lineageDigits || strings.Trim(lineage, "0123456789abcdef") != "" {
+		return nil
+	}
+
+	return new(strconv.FormatUint(edge.Serial(lineage, run, uint64(index)), 10))
 }
 
 // escapeInvalid writes each byte that is not UTF-8 as in \xff.

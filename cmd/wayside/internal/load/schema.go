@@ -64,6 +64,7 @@ SELECT quote_ident(current_user),
 // checkPrivileges fails unless the role may do all that a loader does.
 const checkPrivileges = `
 INSERT INTO readings (id) SELECT id FROM readings WHERE false;
+DELETE FROM readings WHERE false;
 INSERT INTO gaps SELECT * FROM gaps WHERE false ON CONFLICT (id) DO UPDATE SET time = excluded.time;
 INSERT INTO load_positions SELECT * FROM load_positions WHERE false;
 UPDATE load_positions SET entry = entry WHERE false`
@@ -89,7 +90,7 @@ func (c *connection) prepare(ctx context.Context) error {
 		sql = "SET synchronous_commit = on;"
 	}
 
-	grant.SQL = "GRANT SELECT, INSERT ON readings TO " + grant.Role +
+	grant.SQL = "GRANT SELECT, INSERT, DELETE ON readings TO " + grant.Role +
 		"; GRANT SELECT, INSERT, UPDATE ON gaps, load_positions TO " + grant.Role + ";"
 
 	const lock = "SELECT pg_advisory_xact_lock(hashtext('loader.py'));" // Two loaders can start at once.
