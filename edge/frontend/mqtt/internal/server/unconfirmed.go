@@ -20,7 +20,8 @@ import (
 //   - The rest is a notice: commands that have probably arrived or were replaced, and the deliveries to loggers.
 //
 // A sensor that has returned with a new client ID has two connections until the dead one ends. So while another client
-// with the same user and filter may have a command, it waits only for the client ID, and is a notice.
+// with the same user and filter may have a command, it waits only for the client ID, and is a notice. If the sensor has
+// subscribed only after the command, it gets that when the dead connection ends.
 
 // unconfirmedCommands describes the commands that may be lost if a connection ends now.
 type unconfirmedCommands struct {
@@ -181,10 +182,21 @@ func (w *connWriter) endCommandsLocked(reason error) {
 		return
 	}
 
+	successors := map[*subscription]bool{}
 	for kept := range u.kept {
-		if s.commands.takeBackLocked(kept, w) {
-			u.count--
+		d := kept.unconfirmed[w]
+		if !s.commands.takeBackLocked(kept, w) {
+			continue
 		}
+
+		u.count--
+		if sub := s.successorLocked(kept, d); sub != nil {
+			successors[sub] = true
+		}
+	}
+
+	for sub := range successors {
+		s.commands.deliverLocked(sub)
 	}
 
 	client := abbreviate(w.session.shownID())
@@ -201,6 +213,33 @@ func (w *connWriter) endCommandsLocked(reason error) {
 		s.logLimiter.LogAt(slog.LevelInfo, client, text, text,
 			"client", client, "commands", u.count, "last_topic", u.lastTopic)
 	}
+}
+
+// successorLocked returns the subscription that takes over a failed delivery, or nil. It has the same reader and has
+// not been given the command. A sensor can have several dead connections, so the one that was active last is chosen.
+func (s *Server) successorLocked(w *waitingCommand, d *unconfirmedDelivery) (successor *subscription) {
+	if !d.mayRepeat || s.closing {
+		return nil
+	}
+
+	activeAt := func(sub *subscription) int64 { return sub.session.conn.sock.lastRead.Load() }
+	for _, sub := range s.subscriptions.AppendMatches(nil, w.msg.Topic) {
+		c := sub.session.conn
+		isConnected := c != nil && !c.state.closed && c.state.closeReason == nil
+		if !isConnected || sub.readerLocked() != d.reader || slices.Contains(w.Clients, sub.session.clientKey()) {
+			continue
+		}
+
+		if successor == nil || activeAt(sub) > activeAt(successor) {
+			successor = sub
+		}
+	}
+
+	if successor != nil && successor.scan != nil { // the scan delivers the commands at its end
+		return nil
+	}
+
+	return successor
 }
 
 // takeBackLocked lets a command wait for the client whose connection has ended without acknowledging it, or counts it

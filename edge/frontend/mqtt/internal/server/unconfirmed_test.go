@@ -162,6 +162,36 @@ func TestCommandWaitsIfAllConnectionsOfASensorAreDead(t *testing.T) {
 	s.want(0, api.Drops{})
 }
 
+func TestCommandOfADeadConnectionGoesToTheSensorThatHasReturned(t *testing.T) {
+	s := startCommandSite(t)
+	s.plug(1)
+	s.command(s.off("plug/a"), s.off("plug/b"))
+
+	alsoDead := s.subscriber("plug/+", 1)
+	logger := s.subscriber("+/+", 1)
+	returned := s.subscriber("plug/+", 1)
+	s.receiveOnly(returned)
+
+	s.connect(s.clean("plug")) // ends the dead connection
+	s.receiveOnly(returned, s.off("plug/a"), s.off("plug/b"))
+	s.receiveOnly(alsoDead)
+	s.receiveOnly(logger)
+
+	s.pass(11 * time.Minute)
+	s.want(0, api.Drops{})
+}
+
+func TestStopKeepsTheCommandOfADeadConnectionForItsSensor(t *testing.T) {
+	s := startCommandSite(t)
+	s.plug(1)
+	s.command(s.off("plug/power"))
+	s.subscriber("plug/+", 1)
+	s.restart()
+
+	s.receiveOnly(s.subscriber("plug/+", 1), s.off("plug/power"))
+	s.want(0, api.Drops{})
+}
+
 // Paho for Python acknowledges after its callback, so a script that disconnects there never does.
 func TestCommandIsNotRepeatedAfterADisconnect(t *testing.T) {
 	t.Parallel()
