@@ -126,6 +126,7 @@ func (b *Broker) loadMetadata() error {
 	b.clock, err = clock.Load(b.store, clock.Config{
 		Now: o.Clock, Logger: o.Logger, Boot: o.Boot, SinceBoot: o.SinceBoot,
 		Synchronized: o.Synchronized, Mode: o.ClockMode, EarliestTime: o.EarliestTime, OnStep: o.OnClockStep,
+		LacksHardwareTime: o.LacksHardwareTime,
 	})
 	if err != nil {
 		return fmt.Errorf("read clock history: %w", err)

@@ -34,6 +34,8 @@ type Options struct {
 	EarliestTime time.Time
 	// ClockMode says whether the wall clock needs NTP after a boot.
 	ClockMode clock.Mode
+	// LacksHardwareTime says that the machine has no running real-time clock.
+	LacksHardwareTime bool
 	// OnClockStep is called a few seconds after the wall clock was stepped. It must not block. It
 	// may be nil.
 	OnClockStep func()

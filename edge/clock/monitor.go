@@ -23,6 +23,9 @@ type Config struct {
 	Synchronized func() bool
 	// Mode is what the operator says about the wall clock. The zero value acts as ModeAuto.
 	Mode Mode
+	// LacksHardwareTime says that the machine has no running real-time clock. ModeTrusted ignores it. Otherwise it is
+	// stored with the boot, whose time then needs verification even after the machine has got such a clock.
+	LacksHardwareTime bool
 	// EarliestTime is known to have passed. A wall clock before it is never trusted.
 	EarliestTime time.Time
 	// OnStep is called after the wall clock was stepped or declared trusted, and when Status.Waiting ends. It may be
@@ -85,6 +88,7 @@ type Monitor struct {
 	savedAt     time.Duration // uptime at the last save; 0 if a save is due
 	saving      bool
 	ntp         verification
+	resumed     bool   // see bootRecord
 	status      Status // the result of the last check
 }
 
@@ -115,6 +119,7 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 	}
 
 	m.saved = m.lastKnown
+	m.resumed = (m.resumed || cfg.LacksHardwareTime) && cfg.Mode != ModeTrusted && cfg.Boot != 0
 	m.verifyLocked(up, synchronized)
 	m.evaluateLocked(wall, up, synchronized)
 	if !m.status.Trusted {
@@ -286,7 +291,7 @@ func isStep(change int64) bool { return max(change, -change) > stepTolerance }
 func isLargeStep(step int64) bool { return max(step, -step) > behindTolerance }
 
 // encodeLocked returns the stored state: verificationMarker, the fields usesNTP, waited and countedAt of m.ntp, and the
-// last known time. The ID, time and verified flag of each boot follow, the current one last. IDs are 8 bytes,
+// last known time. The ID, time and state of each boot follow, the current one last. IDs are 8 bytes,
 // little-endian; all else is varints, with times in ms.
 func (m *Monitor) encodeLocked() []byte {
 	b := binary.AppendVarint(nil, verificationMarker)
@@ -297,14 +302,14 @@ func (m *Monitor) encodeLocked() []byte {
 
 	boots := m.boots
 	if m.cfg.Boot != 0 {
-		current := bootRecord{boot: m.cfg.Boot, time: m.bootTime, verified: m.ntp.verified}
+		current := bootRecord{boot: m.cfg.Boot, time: m.bootTime, verified: m.ntp.verified, resumed: m.resumed}
 		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], current)
 	}
 
 	for _, rec := range boots {
 		b = binary.LittleEndian.AppendUint64(b, rec.boot)
 		b = binary.AppendVarint(b, rec.time)
-		b = appendFlag(b, rec.verified)
+		b = binary.AppendVarint(b, rec.state())
 	}
 
 	return b
@@ -333,8 +338,13 @@ func (m *Monitor) decode(b []byte) bool {
 	}
 
 	for len(d.Rest) > 0 && len(m.boots) < maxBoots && !d.Failed() {
-		rec := bootRecord{boot: d.Fixed64(), time: d.Int()}
-		rec.verified = !hasVerification || d.Int() != 0
+		rec := bootRecord{boot: d.Fixed64(), time: d.Int(), verified: true}
+		if hasVerification {
+			state := d.Int()
+			rec.verified = state == bootVerified
+			rec.resumed = state == bootResumed
+		}
+
 		if rec.boot != m.cfg.Boot {
 			m.boots = append(m.boots, rec)
 			continue
@@ -342,6 +352,7 @@ func (m *Monitor) decode(b []byte) bool {
 
 		m.ntp.verified = rec.verified && !isLargeStep(m.offset-rec.time)
 		m.ntp.countedAt = countedAt
+		m.resumed = rec.resumed
 		if !isStep(m.offset - rec.time) {
 			m.bootTime = rec.time
 		}

@@ -11,6 +11,25 @@ type bootRecord struct {
 	boot     uint64 // boot ID
 	time     int64  // Unix ms
 	verified bool   // NTP or an operator has confirmed the time
+	resumed  bool   // the boot had no source for the time; see Config.LacksHardwareTime
+}
+
+// The stored states of a boot.
+const (
+	bootUnverified = iota
+	bootVerified
+	bootResumed // and unverified
+)
+
+func (rec bootRecord) state() int64 {
+	switch {
+	case rec.verified:
+		return bootVerified
+	case rec.resumed:
+		return bootResumed
+	}
+
+	return bootUnverified
 }
 
 // Snapshot is the state of the clocks at one instant. It computes ages from the uptime where

@@ -22,7 +22,7 @@ type Mode string
 
 // The values are those of the setting clock.mode.
 const (
-	ModeAuto    Mode = "auto"    // ModeTrusted until the clock has been synchronized once, and then ModeNTP
+	ModeAuto    Mode = "auto"    // ModeNTP without hardware time or after a first synchronization, else ModeTrusted
 	ModeNTP     Mode = "ntp"     // the clock needs NTP
 	ModeTrusted Mode = "trusted" // the clock is right unless it is before a time known to have passed
 )
@@ -43,7 +43,7 @@ func (m *Monitor) needsNTPLocked() bool {
 	case ModeTrusted:
 		return false
 	default:
-		return m.ntp.usesNTP
+		return m.ntp.usesNTP || m.resumed
 	}
 }
 
@@ -99,7 +99,8 @@ func (m *Monitor) NetworkReached() {
 }
 
 // IsUnverified reports whether the corrected time of an instant can be wrong, because the time of its boot is not
-// verified. If the clock needs no NTP, that is so only if it was known to be wrong until that boot ended.
+// verified. If the clock needs no NTP, that is so only if that boot had no source for the time, or if the time was
+// known to be wrong until it ended.
 func (m *Monitor) IsUnverified(t Timestamp) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,6 +113,6 @@ func (m *Monitor) IsUnverified(t Timestamp) bool {
 	}
 
 	return !slices.ContainsFunc(m.boots, func(rec bootRecord) bool {
-		return rec.boot == t.Boot && (rec.verified || !m.needsNTPLocked())
+		return rec.boot == t.Boot && (rec.verified || (!rec.resumed && !m.needsNTPLocked()))
 	})
 }

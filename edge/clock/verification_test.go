@@ -22,6 +22,8 @@ type machine struct {
 	behind time.Duration
 	hasNTP bool
 	mode   clock.Mode
+
+	seesNoRTC bool // the broker can tell that it has none
 }
 
 func withMachine(t *testing.T, test func(*testing.T, *machine)) {
@@ -46,6 +48,8 @@ func (m *machine) restart() {
 		Mode:         m.mode,
 		Boot:         m.boot,
 		Logger:       slog.New(slog.DiscardHandler),
+
+		LacksHardwareTime: m.seesNoRTC,
 	})
 	if err != nil {
 		m.t.Fatal(err)
@@ -277,6 +281,51 @@ func TestWithdrawnModeHasNoEffect(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestBootWithoutARealTimeClockStaysUnverifiedOnceThereIsOne(t *testing.T) {
+	for _, later := range []clock.Mode{clock.ModeAuto, clock.ModeTrusted} {
+		withMachine(t, func(t *testing.T, m *machine) {
+			m.seesNoRTC = true
+			m.cutPower()
+			confirmed := m.receive()
+			m.Trust()
+
+			m.cutPower()
+			resumed := m.receive()
+			m.Check()
+
+			m.seesNoRTC = false // the driver is loaded, which need not set the wall clock
+			m.restart()
+			m.Check()
+			if !m.isUnverified(resumed) {
+				t.Errorf("%s: a restart has verified the time", later)
+			}
+
+			m.mode = later
+			for range 2 {
+				m.rebootWithRTC()
+				if !m.isUnverified(resumed) || m.isUnverified(confirmed) || m.isUnverified(m.receive()) {
+					t.Errorf("%s: the wrong boots are unverified in boot %d", later, m.boot)
+				}
+			}
+		})
+	}
+}
+
+func TestTrustedClockNeedsNoRealTimeClock(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.seesNoRTC = true // GPS sets the time
+		m.rebootWithRTC()
+		meta := m.receive()
+		m.Check()
+
+		m.setMode(clock.ModeTrusted)
+		m.rebootWithRTC()
+		if m.isUnverified(meta) || m.isUnverified(m.receive()) {
+			t.Error("the time is in doubt")
+		}
+	})
 }
 
 func TestBootsOfAnEarlierBuildKeepTheirCorrection(t *testing.T) {

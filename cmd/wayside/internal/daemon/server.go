@@ -18,7 +18,6 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
-	"wayside/edge/clock"
 	"wayside/edge/component"
 	"wayside/edge/conn/listener"
 	"wayside/edge/conn/tap"
@@ -228,9 +227,7 @@ func (s *server) brokerOptions(
 	o.Synchronized = host.ClockSynchronized
 	o.EarliestTime = host.EarliestTime()
 	o.ClockMode = s.Clock.Mode
-	if o.ClockMode == clock.ModeAuto && host.LacksHardwareTime(os.DirFS("/sys")) {
-		o.ClockMode = clock.ModeNTP
-	}
+	o.LacksHardwareTime = host.LacksHardwareTime(os.DirFS("/sys"))
 
 	o.Memory = memory.NewLimiter(s.Limits.Memory)
 	o.AutoCreate = s.Topics.AutoCreate
