@@ -252,6 +252,47 @@ func TestCloudLoaderListsALossOfAnotherGateway(t *testing.T) {
 	}
 }
 
+func TestCloudLoaderListsALossOfAGatewayThatIsSilentUntilALaterRun(t *testing.T) {
+	t.Parallel()
+	l := newRetainingLoader(t, startLoaderHub(t), 0)
+	publishOther := func(index int) {
+		m := sensorMessage("pump-8", "a", index, refillStart, fmt.Sprint(index))
+		m.Properties["wayside"] = fmt.Sprint("8a8a8a8a.run:", index)
+		l.publish(m)
+	}
+
+	l.publishRange(0, 1)
+	publishOther(0)
+	l.once()
+
+	position := l.postgres.Query("SELECT format('(%s, %s, %s)', ledger, entry, checksum) FROM load_positions " +
+		"WHERE topic LIKE '%/readings'")
+	publishOther(1)
+	l.once()
+	l.expire()
+
+	// This is like a return to a snapshot of the disk.
+	l.postgres.Query("DELETE FROM readings WHERE idx = 1; UPDATE load_positions " +
+		"SET (ledger, entry, checksum) = " + position + ", writer = DEFAULT WHERE topic LIKE '%/readings'")
+
+	// A queue is checked only once, so a later skip, as for a dead letter, is no loss.
+	for _, index := range []int{1, 3} {
+		l.publishRange(index, index+1)
+		l.once()
+	}
+
+	if missing := l.missing(); missing != "" {
+		t.Errorf("before the silent gateway returns, --missing has printed\n%s", missing)
+	}
+
+	publishOther(2)
+	l.once()
+
+	if missing := l.missing(); !strings.HasSuffix(missing, "(unretained)\n") || strings.Count(missing, "\n") != 1 {
+		t.Errorf("--missing has printed\n%s", missing)
+	}
+}
+
 func TestCloudLoaderCompletesTheTablesOfEarlierBuilds(t *testing.T) {
 	t.Parallel()
 	l := newRetainingLoader(t, startLoaderHub(t), 0)

@@ -9,9 +9,6 @@ import (
 	"wayside/uplink/cloud"
 )
 
-// maxCheckedQueues bounds the memory of partition.checkedQueues. Pulsar remembers as many producers of a partition.
-const maxCheckedQueues = 10_000
-
 // survey has the facts from which a session decides where a partition continues, and whether entries are lost.
 type survey struct {
 	partition      string
@@ -107,6 +104,10 @@ type plan struct {
 func (s *session) resume(ctx context.Context) error {
 	positions, err := s.db.positions(ctx, s.Source, s.Subscription)
 	if err != nil {
+		return err
+	}
+
+	if err := s.continueQueueChecks(ctx); err != nil {
 		return err
 	}
 
@@ -221,7 +222,7 @@ func (s *session) move(moves map[*partition]edge.Position, cleared map[string]*s
 		}
 
 		if p.received.isUnchecked() || (v != nil && v.clearsOnlyOneQueue()) {
-			p.checkedQueues = map[string]bool{}
+			p.queues.begin(p.received.Position)
 		}
 	}
 
@@ -324,27 +325,6 @@ func (s *session) survey(ctx context.Context, p *partition) (*survey, error) {
 	v.first.isStored = v.first.isStored || (!isReading && v.saved == nil)
 
 	return v, err
-}
-
-// checkQueue commits a gap if row is the first reading of its queue since the cloud can have deleted some, and its
-// index shows that readings are missing. That gap covers the other queues too.
-func (s *session) checkQueue(ctx context.Context, p *partition, m *message, row *readingRow) error {
-	// A queue that the table lacks can be that of a later route, which need not begin at the index 0.
-	mustBeginAtZero := len(p.checkedQueues) == 0
-
-	if p.checkedQueues[*row.lineage] = true; len(p.checkedQueues) == maxCheckedQueues {
-		p.checkedQueues = nil
-	}
-
-	skips, err := s.db.skipsIndexes(ctx, row, mustBeginAtZero)
-	if err != nil || !skips {
-		return err
-	}
-
-	p.checkedQueues = nil
-	first := &firstEntry{Position: m.entry.Position, time: max(row.time, m.publishTime)}
-
-	return s.recordLoss(ctx, []*survey{{partition: p.name, saved: new(p.received.Position), first: first}})
 }
 
 // recordLoss commits one row in gaps for the partitions that have lost entries.

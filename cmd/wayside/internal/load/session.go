@@ -64,8 +64,7 @@ type partition struct {
 	complete  position // what the next commit saves and acknowledges
 	saved     position // what the database has
 
-	// checkedQueues has the lineages that session.checkQueue has seen. It is nil unless a loss is still possible.
-	checkedQueues map[string]bool
+	queues queueChecks
 
 	goal       edge.Position // the last entry at the time of session.goalTime
 	needsGoal  bool          // the next answer sets goal
@@ -341,7 +340,7 @@ func (s *session) addMessage(ctx context.Context, p *partition, m *message) erro
 			s.status.Unparsed++
 		}
 
-		if p.checkedQueues != nil && row.lineage != nil && !p.checkedQueues[*row.lineage] {
+		if row.lineage != nil && p.queues.needs(*row.lineage) {
 			return s.checkQueue(ctx, p, m, &row)
 		}
 
@@ -375,6 +374,7 @@ func (s *session) commit(ctx context.Context) error {
 		isNewEntry := p.complete != p.saved && p.complete.Entry >= 0
 		p.saved = p.complete
 		p.committed = p.received
+		p.queues.unsaved = nil
 		if isNewEntry {
 			if err := p.consumer.Acknowledge(p.saved.Position); err != nil {
 				return p.wrap(err)

@@ -77,6 +77,10 @@ func (c *connection) store(
 		return 0, err
 	}
 
+	if err := c.saveQueueChecks(ctx, source, subscription, parts); err != nil {
+		return 0, err
+	}
+
 	if b.readings > 0 {
 		const binaryFormat = 1
 
@@ -117,12 +121,16 @@ func (c *connection) advance(ctx context.Context, source, subscription string, p
 		}
 	}
 
+	return c.putPositions(ctx, source, subscription, changed)
+}
+
+func (c *connection) putPositions(ctx context.Context, source, subscription string, changed []positionRecord) error {
 	if len(changed) == 0 {
 		return nil
 	}
 
 	records, _ := json.Marshal(changed) // It has only strings and integers.
-	_, err = c.query(ctx, savePositions, source, subscription, string(records))
+	_, err := c.query(ctx, savePositions, source, subscription, string(records))
 
 	return err
 }
