@@ -380,6 +380,7 @@ type topicState struct {
 	Epoch      int64             `json:"epoch,omitempty"` // topic epoch on the wire, plus 1
 	Properties map[string]string `json:"properties,omitempty"`
 	Txns       *bufferSnapshot   `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
+	Discarded  IndexRange        `json:"discarded,omitzero"`
 }
 
 // encode cannot fail, because all fields are valid JSON types.
@@ -407,6 +408,7 @@ func (t *Topic) loadState() error {
 	}
 
 	t.terminated.Store(t.state.Terminated)
+	t.limitDiscarded()
 
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/kafka/internal/record"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/wire"
@@ -102,7 +103,12 @@ func (f *fetcher) convert(
 	end := to
 	room := max(limit, 0)
 	counted := x.Counted.Load()
+	discarded := x.Discarded()
 	err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
+		if discarded.Contains(e.Index) && inproc.IsCommand(e, f.maxUncompressed) { // a restore has counted it
+			return true
+		}
+
 		size, scratch := record.Sizes(e, f.maxUncompressed)
 		if size > room && (!whole || r.bytes > 0) {
 			end = max(e.Index, from)

@@ -2,14 +2,11 @@ package daemon
 
 import (
 	"context"
-	"errors"
-	"slices"
-	"strconv"
 	"strings"
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/wire"
+	"wayside/edge/inproc"
 )
 
 // Health code commands_discarded (Losses, warning): The first start after a
@@ -52,7 +49,7 @@ func (s *server) discardCommandsOf(b *broker.Broker, name edge.TopicName) (total
 		return 0
 	}
 
-	isCommand := func(e *edge.Entry) bool { return IsCommand(e, s.MaxUncompressedSize()) }
+	isCommand := func(e *edge.Entry) bool { return inproc.IsCommand(e, s.MaxUncompressedSize()) }
 	for _, subscription := range t.Subscriptions().Names() {
 		if strings.HasPrefix(subscription, "wayside.") || strings.HasPrefix(subscription, "__") { // the broker's own
 			continue
@@ -69,37 +66,4 @@ func (s *server) discardCommandsOf(b *broker.Broker, name edge.TopicName) (total
 	}
 
 	return total
-}
-
-// IsCommand reports whether a downlink has stored e, and no message in it is retained. It unpacks up to limit bytes.
-func IsCommand(e *edge.Entry, limit int) bool {
-	if !e.Meta.Downlink || !strings.HasPrefix(e.Meta.Producer, edge.InternalProducerPrefix) {
-		return false
-	}
-
-	var batches wire.BatchReader
-	defer batches.Close()
-
-	return !errors.Is(batches.Unpack(e.Data, limit, findRetained), errRetained)
-}
-
-var errRetained = errors.New("the message is retained")
-
-// findRetained returns errRetained for a retained message. That is a state, which is safe to repeat.
-func findRetained(m wire.SingleMessage) error {
-	isRetainFlag := func(p wire.Property) bool {
-		if string(p.Key) != edge.RetainProperty {
-			return false
-		}
-
-		isSet, _ := strconv.ParseBool(string(p.Value)) // an invalid value retains nothing
-
-		return isSet
-	}
-
-	if slices.ContainsFunc(m.Properties, isRetainFlag) {
-		return errRetained
-	}
-
-	return nil
 }

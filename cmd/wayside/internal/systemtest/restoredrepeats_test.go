@@ -92,7 +92,7 @@ func TestRestoreOfARunningGatewayRepeatsNoCommandForPulsarOrKafka(t *testing.T) 
 	}
 }
 
-func TestRestoreNamesAKafkaGroupWhoseCommandFollowsARetainedValue(t *testing.T) {
+func TestRestoreRepeatsNoKafkaCommandThatFollowsAnotherMessage(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	dir := t.TempDir()
@@ -105,21 +105,36 @@ func TestRestoreNamesAKafkaGroupWhoseCommandFollowsARetainedValue(t *testing.T) 
 	b.awaitDownlink(0)
 	cloud.produce("commands", "toggle")
 	cloud.produce("commands", "state", "--property", "mqtt.retain=1")
-	b.awaitDownlink(2)
-
-	backups := t.TempDir()
-	run(t, "", "backup", filepath.Join(backups, "ahead"), "--data", dir).want(t, exit.OK, anything, anything)
 	cloud.produce("commands", "toggle")
 	b.awaitDownlink(3)
-	run(t, "", "backup", filepath.Join(backups, "behind"), "--data", dir).want(t, exit.OK, anything, anything)
+	b.produce("readings", "21")
+	cloud.produce("commands", "toggle")
+	b.awaitDownlink(4)
+
+	backup := filepath.Join(t.TempDir(), "backup")
+	run(t, "", "backup", backup, "--data", dir).want(t, exit.OK, anything, anything)
 	b.stop()
 
-	for _, name := range []string{"ahead", "behind"} {
-		r := run(t, "", "restore", filepath.Join(backups, name), "--data", dir, "--force")
-		r.want(t, exit.OK, anything, "")
+	r := run(t, "", "restore", backup, "--data", dir, "--force")
+	r.want(t, exit.OK, anything, "")
 
-		if strings.Contains(r.stdout, "kafka.valve latest") != (name == "behind") {
-			t.Errorf("%s: restore has printed:\n%s", name, r.stdout)
-		}
+	if strings.Contains(r.stdout, "kafka.valve") {
+		t.Errorf("restore has printed:\n%s", r.stdout)
+	}
+
+	b = serve(t, dir, "--kafka", anyPort)
+	if discarded := b.metricValue("wayside_commands_discarded_total"); discarded != 3 {
+		t.Errorf("the metrics count %v discarded commands, want 3", discarded)
+	}
+
+	b.stop()
+
+	// The discarded commands stay hidden after a restart, and a new one arrives.
+	b = serve(t, dir, settings...)
+	cloud.produce("commands", "new")
+
+	got := b.consumeAsGroup("new")
+	if slices.Contains(got, "toggle") || !slices.Equal(got[:2], []string{"state", "21"}) {
+		t.Errorf("the Kafka consumer has received %q", got)
 	}
 }

@@ -16,11 +16,9 @@ import (
 	"wayside/boltstore"
 	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/command"
-	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
-	"wayside/edge/topic"
 )
 
 // RestoreCommand returns wayside restore.
@@ -255,8 +253,11 @@ func (r *restore) describeStore(dir string) error {
 		b.CommandFilters = append(b.CommandFilters, d.MQTT.All()...)
 	}
 
-	discards := (r.archive.Running || r.discardQueued) && !r.archive.settings.IsHub()
-	err = describeSubscriptions(&r.notes, store, discards, r.archive.settings.MaxUncompressedSize())
+	discardsCommands := (r.archive.Running || r.discardQueued) && !r.archive.settings.IsHub()
+	if !discardsCommands {
+		err = describeSubscriptions(&r.notes, store)
+	}
+
 	for _, c := range r.env.Components {
 		if c.DescribeBackup != nil {
 			err = errors.Join(err, c.DescribeBackup(&r.notes, b))
@@ -270,9 +271,8 @@ func (r *restore) describeStore(dir string) error {
 	return nil
 }
 
-// describeSubscriptions names the subscriptions of clients that will get messages of a downlink. If the first start
-// discards commands, it leaves only those that a Kafka group gets after another message.
-func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool, limit int) error {
+// describeSubscriptions names the subscriptions of clients that will get messages of a downlink.
+func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 	var resets []string
 	for _, log := range store.Logs() {
 		cursors, err := store.Cursors(log)
@@ -282,11 +282,11 @@ func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool, lim
 
 		for name, cursor := range cursors {
 			isSystem := strings.HasPrefix(name, "wayside.") || strings.HasPrefix(name, "__")
-			if !log.IsTopic() || isSystem || (discards && !topic.HasBookmark(&cursor)) {
+			if !log.IsTopic() || isSystem {
 				continue
 			}
 
-			repeats, err := repeatsCommand(store, log, &cursor, discards, limit)
+			repeats, err := repeatsCommand(store, log, &cursor)
 			if err != nil {
 				return err
 			}
@@ -307,30 +307,14 @@ func describeSubscriptions(w io.Writer, store edge.StoreView, discards bool, lim
 	return nil
 }
 
-// repeatsCommand reports whether a downlink's message waits for a cursor. With discards, only a command counts that
-// follows another kind of message, such as a retained one. limit is that of daemon.IsCommand.
-func repeatsCommand(
-	store edge.StoreView, log edge.TopicName, cursor *edge.CursorState, discards bool, limit int,
-) (repeats bool, err error) {
-	hasKept := false
-	want := func(p edge.Position, meta edge.EntryMetadata) bool {
-		if repeats || !cursor.HasInBacklog(p) {
-			return false
-		}
-
-		hasKept = hasKept || !meta.Downlink
-		repeats = meta.Downlink && !discards
-
-		return meta.Downlink && discards
+// repeatsCommand reports whether a downlink's message waits for a cursor.
+func repeatsCommand(store edge.StoreView, log edge.TopicName, cursor *edge.CursorState) (repeats bool, err error) {
+	note := func(p edge.Position, meta edge.EntryMetadata) bool {
+		repeats = repeats || (meta.Downlink && cursor.HasInBacklog(p))
+		return false // the metadata is enough
 	}
 
-	err = store.ReadEach(log, want, func(e *edge.Entry) {
-		if daemon.IsCommand(e, limit) {
-			repeats = hasKept
-		} else {
-			hasKept = true
-		}
-	})
+	err = store.ReadEach(log, note, func(*edge.Entry) {})
 
 	return repeats, err
 }
