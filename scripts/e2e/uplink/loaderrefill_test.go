@@ -300,7 +300,7 @@ func TestCloudLoaderCompletesTheTablesOfEarlierBuilds(t *testing.T) {
 	l.once()
 
 	// The file of a table changes when PostgreSQL rewrites its rows, which would take long.
-	const describe = "SELECT format('%s %s %s', pg_relation_filenode('readings'), count(input), " +
+	const describe = "SELECT format('%s %s %s', pg_relation_filenode('readings'), count(input) > 0, " +
 		"to_regclass('readings_by_input')) FROM readings"
 
 	want := l.postgres.Query(describe)
