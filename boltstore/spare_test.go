@@ -106,6 +106,8 @@ func spareFiles(t *testing.T, dir string) []string {
 }
 
 func TestStoreWithVolumesRecyclesItsFilesOnAFullDisk(t *testing.T) {
+	skipIfShort(t)
+
 	edgetest.OnSmallDisk(t, 64<<20, func(t *testing.T, dir string) {
 		r := openRingBuffer(t, dir)
 		before := len(r.entries)
@@ -230,6 +232,8 @@ func TestBackupFailsIfAVolumeIsReusedBeforeItIsCopied(t *testing.T) {
 // TestFaultSequencesAtSpares interrupts each call that changes a spare, and the one after its rename, with a power
 // cut and with a write error. The disk is full, and the spare has the pages of a former volume.
 func TestFaultSequencesAtSpares(t *testing.T) {
+	skipIfShort(t)
+
 	for name, fault := range map[string]disktest.Fault{"power cut": disktest.Kill, "write error": disktest.Fail} {
 		t.Run(name, func(t *testing.T) {
 			onFaultyDisk(t, func(t *testing.T, host *disktest.Host, dir string) {
