@@ -40,8 +40,8 @@ type administeredHub struct {
 
 func startAdministeredHub(t *testing.T, settings ...string) *administeredHub {
 	t.Parallel()
-	h := new(administeredHub)
-	h.dir, _ = initHub(t)
+	h := &administeredHub{dir: dirWithSharedKeys(t)}
+	initHubIn(t, h.dir)
 	h.args = append(setFlags(append([]string{
 		"listen.pulsar_tls=127.0.0.1:0", "listen.mqtt=127.0.0.1:0", "listen.mqtt_tls=", "storage.commit_delay=0s",
 	}, settings...)...), "-c", h.dir+"/wayside.yaml")

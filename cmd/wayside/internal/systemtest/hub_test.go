@@ -3,11 +3,16 @@
 package systemtest
 
 import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/pem"
 	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"wayside/cmd/wayside/internal/cmdtest"
@@ -20,11 +25,40 @@ import (
 func initHub(t *testing.T) (dir, printed string) {
 	t.Helper()
 	dir = t.TempDir()
+
+	return dir, initHubIn(t, dir)
+}
+
+func initHubIn(t *testing.T, dir string) (printed string) {
+	t.Helper()
 	writeInto(t, dir, "wayside.yaml", config.DefaultFile())
 	r := runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--hub", "--host", "hub.example.com", "--dir", dir)
 	r.want(t, exit.OK, "wayside serve -c "+dir+"/wayside.yaml\n", anything)
 
-	return dir, r.stdout
+	return r.stdout
+}
+
+// sharedKeys returns a private key for each key file of wayside init.
+var sharedKeys = sync.OnceValue(func() map[string]string {
+	files := map[string]string{}
+	for _, name := range []string{"ca.key", "server.key"} {
+		key, _ := rsa.GenerateKey(rand.Reader, 2048) // fails only for other sizes
+		der, _ := x509.MarshalPKCS8PrivateKey(key)   // fails only for other types
+		files[name] = string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
+	}
+
+	return files
+})
+
+// dirWithSharedKeys returns a new directory in which wayside init need not generate RSA keys, which is slow.
+func dirWithSharedKeys(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	for name, content := range sharedKeys() {
+		writeInto(t, dir, name, content)
+	}
+
+	return dir
 }
 
 func wantAdminToken(t *testing.T, dir string) {
