@@ -20,8 +20,10 @@ if [ -z "${GOTOOLCHAIN:-}" ] && command -v go >/dev/null; then
 fi
 
 # Tests and tools are compiled like the product, and so share its build cache. Only the race detector needs cgo.
+# The linker strips the debug information of the product and of tests, so the compiler need not generate it.
 export CGO_ENABLED=0
-[[ ${GOFLAGS:-} = *-trimpath* ]] || export GOFLAGS="${GOFLAGS:+$GOFLAGS }-trimpath -buildvcs=false"
+COMPILE_FLAGS='-trimpath -gcflags=all=-dwarf=false'
+[[ ${GOFLAGS:-} = *"$COMPILE_FLAGS"* ]] || export GOFLAGS="${GOFLAGS:+$GOFLAGS }$COMPILE_FLAGS -buildvcs=false"
 
 # say TEXT prints a progress message on standard error.
 say() { echo "${0##*/}: $*" >&2; }
@@ -206,7 +208,7 @@ compile() {
   local vcs=false
   need go
   ! git -C "$ROOT" rev-parse HEAD >/dev/null 2>&1 || vcs=auto
-  (cd "$ROOT" && GOFLAGS=-buildvcs=$vcs go build -trimpath -ldflags '-s -w' -tags "${TAGS:-}" "${@:2}" -o "$1" ./cmd/wayside)
+  (cd "$ROOT" && GOFLAGS="$COMPILE_FLAGS -buildvcs=$vcs" go build -ldflags '-s -w' -tags "${TAGS:-}" "${@:2}" -o "$1" ./cmd/wayside)
 }
 
 # compile_fakeclock OUTPUT builds the product with a patched time.Now, so that a test can step the wall clock of that one
