@@ -173,6 +173,14 @@ func TestCloudLoaderListsExpiredReadingsOfASilentGateway(t *testing.T) {
 				t.Errorf("--missing has printed\n%s", missing)
 			}
 		}
+
+		// The last dump has pending checks of queues, which must not list the same loss again.
+		l.publishRange(10, 11)
+		l.once()
+
+		if missing := l.missing(); strings.Count(missing, "(unretained)\n") != 1 {
+			t.Errorf("after the next reading, --missing has printed\n%s", missing)
+		}
 	})
 }
 

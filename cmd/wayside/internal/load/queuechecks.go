@@ -2,6 +2,7 @@ package load
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"wayside/edge"
@@ -68,6 +69,16 @@ func (s *session) continueQueueChecks(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+// endQueueChecks ends the checks of the partitions whose loss has a gap, because they would list it again.
+func (s *session) endQueueChecks(losses []*survey) {
+	for _, p := range s.parts {
+		hasGap := slices.ContainsFunc(losses, func(v *survey) bool { return v.partition == p.name })
+		if hasGap && p.queues.checked != nil {
+			p.queues.end()
+		}
+	}
 }
 
 // saveQueueChecks must run in the transaction that stores the checked readings.

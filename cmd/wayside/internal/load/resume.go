@@ -142,6 +142,8 @@ func (s *session) resume(ctx context.Context) error {
 		return err
 	}
 
+	s.endQueueChecks(losses)
+
 	if err := s.db.adopt(ctx, s.Source, s.Subscription); err != nil {
 		return err
 	}
