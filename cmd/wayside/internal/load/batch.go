@@ -16,6 +16,9 @@ type batch struct {
 	input, isRestored array
 	inputs            map[string]bool // of results
 
+	lastIndexes  map[string]int64 // by lineage, including what addReading has discarded
+	hasDiscarded bool
+
 	readings int
 	gaps     []gapRow
 	bytes    int
@@ -34,13 +37,19 @@ func (b *batch) addGap(row gapRow) {
 func (b *batch) addReading(row *readingRow) {
 	const postgresEpoch = 946_684_800_000 // the start of the year 2000, in Unix ms
 
+	if b.inputs == nil {
+		b.inputs = map[string]bool{}
+		b.lastIndexes = map[string]int64{}
+	}
+
+	if row.lineage != nil {
+		b.lastIndexes[*row.lineage] = row.index
+	}
+
 	if row.isResult {
 		if row.isRestored && b.inputs[*row.input] {
+			b.hasDiscarded = true
 			return
-		}
-
-		if b.inputs == nil {
-			b.inputs = map[string]bool{}
 		}
 
 		b.inputs[*row.input] = true

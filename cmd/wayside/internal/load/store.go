@@ -92,6 +92,12 @@ func (c *connection) store(
 		stored = tag.RowsAffected()
 	}
 
+	if b.hasDiscarded || stored < int64(b.readings) {
+		if err := c.saveReadUpTo(ctx, b); err != nil {
+			return 0, err
+		}
+	}
+
 	for _, g := range b.gaps {
 		_, err := c.query(ctx, insertGap,
 			g.id, g.edge, g.reason, g.lineage, g.first, g.last, g.messages, timestamp(g.time), g.record)
@@ -140,11 +146,11 @@ func (c *connection) isEmpty(ctx context.Context) (bool, error) {
 	return len(rows) == 0, err
 }
 
-// find reports whether the table has a reading, and whether it has the one with the previous index.
+// find reports whether the table has a reading, and whether the one with the previous index was stored or discarded.
 func (c *connection) find(ctx context.Context, row *readingRow) (isStored, follows bool, err error) {
-	rows, err := c.query(ctx, `SELECT EXISTS (SELECT FROM readings WHERE id = $1 AND hash = $2),
-		EXISTS (SELECT FROM readings WHERE lineage = $3 AND idx = $4)`,
-		row.id, fmt.Sprintf(`\x%x`, row.hash), row.lineage, row.index-1)
+	rows, err := c.query(ctx, `SELECT EXISTS (SELECT FROM readings WHERE id = $3 AND hash = $4),
+		EXISTS (SELECT FROM readings WHERE lineage = $1 AND idx = $2) OR (`+selectReadUpTo+`) >= $2`,
+		row.lineage, row.index-1, row.id, fmt.Sprintf(`\x%x`, row.hash))
 	if err != nil {
 		return false, false, err
 	}
@@ -156,7 +162,8 @@ func (c *connection) find(ctx context.Context, row *readingRow) (isStored, follo
 // mustBeginAtZero is set, that needs an earlier reading of its queue.
 func (c *connection) skipsIndexes(ctx context.Context, row *readingRow, mustBeginAtZero bool) (bool, error) {
 	rows, err := c.query(ctx, `SELECT 1 FROM (
-		  SELECT coalesce(max(idx), CASE WHEN $3 THEN -1 END) AS previous FROM readings WHERE lineage = $1 AND idx <= $2
+		  SELECT greatest(max(idx), (`+selectReadUpTo+`), CASE WHEN $3 THEN -1 END) AS previous
+		  FROM readings WHERE lineage = $1 AND idx <= $2
 		) AS queue WHERE previous < $2 - 1
 		  AND NOT EXISTS (SELECT FROM gaps WHERE lineage = $1 AND previous + 1 BETWEEN first AND last)`,
 		row.lineage, row.index, mustBeginAtZero)
