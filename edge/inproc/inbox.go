@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/memory"
 )
 
 // minEntryBytes is the least that an entry counts toward the limit of an Inbox. It covers the queue's slot.
@@ -132,6 +133,26 @@ func (in *Inbox) Leased() int64 {
 	defer in.mu.Unlock()
 
 	return in.leased
+}
+
+// ReleaseLeases releases the leases of the queued deliveries and of taken, which is part of a result of Take. The
+// deliveries stay valid, with empty leases.
+func (in *Inbox) ReleaseLeases(taken []Queued) {
+	var leases []memory.Lease
+	in.mu.Lock()
+	for _, queue := range [][]Queued{taken, in.queue} {
+		for i := range queue {
+			leases = append(leases, queue[i].Lease)
+			queue[i].Lease = memory.Lease{}
+		}
+	}
+
+	in.leased = 0
+	in.mu.Unlock()
+
+	for _, lease := range leases { // in.mu is a leaf lock
+		lease.Release()
+	}
 }
 
 // Release releases the leases of a result of Take, and reuses its array for later deliveries.

@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/inproc"
 	"wayside/edge/pattern/filter"
 )
 
@@ -82,15 +83,18 @@ func (r *router) defaultTopicAt(at edge.Position) string {
 	return r.layoutAt(at).defaultTopicOf(r.log.name)
 }
 
-// awaitFormerBacklogs waits until the backlogs that precede the entry at a position are routed. It returns false if
-// the server is closed.
-func (r *router) awaitFormerBacklogs(at edge.Position) bool {
+// awaitFormerBacklogs waits until the backlogs that precede the first of some deliveries are routed. It returns
+// false if the server is closed.
+//
+// While it waits, it releases the leases of all deliveries, because those backlogs may need that memory to be read. The
+// limit of the inbox still bounds what the router holds.
+func (r *router) awaitFormerBacklogs(pending []inproc.Queued) bool {
 	s := r.log.srv
 	if len(s.former.backlogs) == 0 {
 		return true
 	}
 
-	turn := r.formerIndex(at)
+	turn := r.formerIndex(pending[0].Entry.Position)
 	if turn < 0 {
 		turn = len(s.former.backlogs)
 	}
@@ -100,7 +104,14 @@ func (r *router) awaitFormerBacklogs(at edge.Position) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return r.waitUnlocking(func() bool { return s.former.routed >= turn })
+	return r.waitUnlocking(func() bool {
+		isTurn := s.former.routed >= turn
+		if !isTurn {
+			r.inbox.ReleaseLeases(pending)
+		}
+
+		return isTurn
+	})
 }
 
 // advanceFormerBacklogs passes the backlogs that are routed, or whose entries have been removed, and wakes the routers.
