@@ -226,7 +226,8 @@ func (s *Server) successorLocked(w *waitingCommand, d *unconfirmedDelivery) (suc
 	for _, sub := range s.subscriptions.AppendMatches(nil, w.msg.Topic) {
 		c := sub.session.conn
 		isConnected := c != nil && !c.state.closed && c.state.closeReason == nil
-		if !isConnected || sub.readerLocked() != d.reader || slices.Contains(w.Clients, sub.session.clientKey()) {
+		mayHaveIt := sub.group != nil || slices.Contains(w.Clients, sub.session.clientKey()) // Clients omits groups
+		if !isConnected || mayHaveIt || sub.readerLocked() != d.reader {
 			continue
 		}
 

@@ -181,6 +181,19 @@ func TestCommandOfADeadConnectionGoesToTheSensorThatHasReturned(t *testing.T) {
 	s.want(0, api.Drops{})
 }
 
+func TestCommandOfADeadConnectionIsNotRepeatedToASharedSubscription(t *testing.T) {
+	s := startCommandSite(t)
+	s.plug(1)
+	worker := s.connect(s.clean("worker"))
+	worker.Subscribe("$share/workers/"+s.topic("plug/+"), 1)
+	s.command(s.off("plug/power"))
+	s.receiveOnly(worker, s.off("plug/power"))
+
+	s.connect(s.clean("plug")) // ends the dead connection
+	s.receiveOnly(worker)
+	s.receiveOnly(s.subscriber("plug/+", 1), s.off("plug/power"))
+}
+
 func TestStopKeepsTheCommandOfADeadConnectionForItsSensor(t *testing.T) {
 	s := startCommandSite(t)
 	s.plug(1)
