@@ -474,6 +474,22 @@ func TestRouteWithFromSendsAFormerTargetWhatWasNotSelectedForIt(t *testing.T) {
 	}
 }
 
+func TestRouteWithFromSendsWhatWasNotSelectedAlthoughAnotherHasSentNothing(t *testing.T) {
+	t.Parallel()
+	idle := Route{Name: "idle", From: "mqtt", To: "two"}
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
+	fx.send(0, "a/1", "b/1")
+	fx.settle()
+
+	fx.setPaused("", true)
+	fx.reload(idle)
+	fx.crash(idle, Route{From: "mqtt", To: "one"})
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("one", "0 1")
+	fx.holds("two", "0 1")
+}
+
 func TestQueueWaitsForTheSubscriptionOfTheRouteThatHasReplacedItsFilter(t *testing.T) {
 	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
@@ -497,7 +513,7 @@ func TestQueueWaitsForTheSubscriptionOfTheRouteThatHasReplacedItsFilter(t *testi
 
 	worker.Ack([]edge.AckID{{Position: first}}, true, nil)
 	fx.eventually("the queue to wait after the first message", func() bool {
-		waits := func(s TopicStatus) bool { return s.Sent == 1 && strings.Contains(s.Reason, "waits for") }
+		waits := func(s TopicStatus) bool { return s.Sent == 1 && strings.Contains(s.Reason, "acknowledge") }
 		return slices.ContainsFunc(fx.up.Status().Topics, waits) || texts(fx.cloud.frames(t, "out", 0)) == "0 1"
 	})
 	fx.holds("out", "0")

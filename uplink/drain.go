@@ -214,10 +214,16 @@ type fence struct {
 	cleared uint64
 }
 
-// holds reports whether the entry e of f must wait for older messages on another topic, or for an acknowledgement.
+// The reasons for which a fence holds an entry.
+const (
+	waitsForBacklog         = "waits for the backlog from before an edit of the routes"
+	waitsForAcknowledgement = "waits for the local subscription to acknowledge messages"
+)
+
+// holds returns a reason if the entry e of f must wait for older messages on another topic, or for an acknowledgement.
 // It may block on the store. A batch of a copier takes its turn at the position of its last message, here and in
 // oldestUnsent.
-func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Entry) bool {
+func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Entry) (reason string) {
 	g := &f.fence
 	at := e.Position
 	if f.Topic.IsRouteQueue() {
@@ -225,7 +231,7 @@ func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Ent
 
 		if pass := copier.PassOf(&e.Meta); pass > g.cleared {
 			if d.awaitsRemapped(ctx, f.Topic, pass) {
-				return true
+				return waitsForBacklog
 			}
 
 			g.cleared = pass
@@ -240,5 +246,12 @@ func (d *drainOrder) holds(ctx context.Context, f *runningForwarder, e *edge.Ent
 		g.limit = d.limit(ctx, f.Topic, f.Route, f.Target)
 	}
 
-	return g.limit.Less(at)
+	switch {
+	case !g.limit.Less(at):
+		return ""
+	case d.acknowledgedLimit(ctx, f.Topic, f.Target).Less(at):
+		return waitsForAcknowledgement
+	}
+
+	return waitsForBacklog
 }

@@ -77,12 +77,13 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 	return last
 }
 
-// MayForward reports whether a topic has a cursor that is not suspended and serves a target, or has named none yet.
+// MayForward reports whether a topic has a cursor that is not suspended and serves a target. A cursor that begins
+// after the copies for its target names that target from the start.
 func MayForward(t *topic.Topic, target edge.TopicName) bool {
 	cursors := decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix))
 
 	return slices.ContainsFunc(cursors, func(c *cursor) bool {
-		return c.collects() && (c.Target == "" || withoutPartition(c.Target) == target.String())
+		return c.collects() && withoutPartition(c.Target) == target.String()
 	})
 }
 

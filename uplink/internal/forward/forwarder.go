@@ -94,9 +94,9 @@ func New(l *Link, spec *Spec, totals *Counters) *Forwarder {
 type Hooks struct {
 	// Subscribed is called once, after the first attempt to open the topic and to subscribe, whatever its result.
 	Subscribed func()
-	// Holds reports whether e must wait, because older messages of another cursor must be sent first. If so, the
-	// forwarder asks again at intervals. It may block on the store.
-	Holds func(e *edge.Entry) bool
+	// Holds returns the reason for the status if e must wait, as for older messages of another cursor, or else "".
+	// While e waits, the forwarder asks again at intervals. It may block on the store.
+	Holds func(e *edge.Entry) (reason string)
 	// Finished is called once a stopped forwarder has saved its cursor and closed its producer, so that a successor can
 	// start. topicDeleted says that it has stopped for that reason. It is not called when the whole link stops.
 	Finished func(topicDeleted bool)

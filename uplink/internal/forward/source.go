@@ -33,7 +33,7 @@ type source struct {
 
 	chunks  assembler
 	schemas schemaCache
-	fenced  bool // the last result of Hooks.Holds
+	fence   string // the last result of Hooks.Holds
 
 	flush       atomic.Bool   // the messages stored so far must not linger; any goroutine may set it
 	lingerUntil time.Time     // zero unless messages linger
@@ -320,7 +320,7 @@ func (s *source) fillsBatch(waiting edge.Range) bool {
 // wakeAt returns when waiting messages may become due, or zero.
 func (s *source) wakeAt() time.Time {
 	switch _, readable := s.consumer.Readable(); {
-	case readable && s.fenced:
+	case readable && s.fence != "":
 		return time.Now().Add(fenceInterval)
 	case s.chunks.incomplete():
 		// The deadline can be in the past, because chunks are not dead-lettered while a send is in doubt.
@@ -333,8 +333,8 @@ func (s *source) wakeAt() time.Time {
 // fenceInterval is how often a forwarder checks whether Hooks.Holds still holds its next entry.
 const fenceInterval = 250 * time.Millisecond
 
-// checkFence reports whether e must wait for the backlog of another cursor. It may block on the store.
+// checkFence reports whether e must wait; see Hooks.Holds. It may block on the store.
 func (s *source) checkFence(e *edge.Entry) (holds bool) {
-	s.fenced = s.hooks.Holds(e)
-	return s.fenced
+	s.fence = s.hooks.Holds(e)
+	return s.fence != ""
 }

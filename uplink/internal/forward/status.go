@@ -61,7 +61,7 @@ type snapshot struct {
 	next, repeated uint64       // see progress.State
 	oldest         int64        // the publish time of the oldest message that is due, in Unix milliseconds, or 0
 	lingerUntil    time.Time
-	fenced         bool
+	fence          string // see source.fence
 	dedup          dedupFinding
 	growing        bool // the backlog grows although batches are confirmed
 	rate           float64
@@ -96,7 +96,7 @@ func (re *reporter) setOldest(publishTime int64) {
 	re.update(func(s *snapshot) {
 		s.oldest = publishTime
 		s.lingerUntil = time.Time{}
-		s.fenced = false
+		s.fence = ""
 	})
 }
 
@@ -154,8 +154,12 @@ func (re *reporter) setResting(source *source, blocked bool) {
 	_, readable := source.consumer.Readable()
 	re.update(func(s *snapshot) {
 		s.lingerUntil = source.lingerUntil
-		s.fenced = readable && source.fenced
 		s.growing = false
+		s.fence = ""
+		if readable {
+			s.fence = source.fence
+		}
+
 		if !blocked || !readable {
 			s.oldest = 0
 		}
@@ -341,8 +345,8 @@ func (f *Forwarder) Status() Status {
 	t.TopicCounters = re.counters.Load()
 	t.Repeated = int64(snap.repeated) // the cursor keeps it across restarts
 
-	if snap.fenced {
-		t.Reason = cmp.Or(t.Reason, "waits for the backlog from before an edit of the routes")
+	if snap.fence != "" {
+		t.Reason = cmp.Or(t.Reason, snap.fence)
 	} else if !snap.lingerUntil.IsZero() && t.Backlog > 0 {
 		t.Lingering = t.Backlog
 		t.SendSeconds = secondsUntil(snap.lingerUntil)
