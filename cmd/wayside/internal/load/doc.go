@@ -8,7 +8,7 @@
 //     the last commit left, as after a restore.
 //  3. A subscription that is ahead of the database is moved back. If the cloud has deleted entries in between, a row in
 //     gaps is committed first. If no retained entry can show this, the next reading of each queue is checked, also if
-//     it arrives in a later run.
+//     it arrives in a later run. A gap that such a check finds is listed only while no gap records explain it.
 //  4. A subscription is never moved forward, because a restored hub can reuse message IDs.
 //  5. Memory holds one entry, one batch of rows and the chunks of incomplete messages, each with a limit in bytes.
 //

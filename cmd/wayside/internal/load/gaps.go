@@ -110,6 +110,7 @@ type spanRecord struct {
 	Error  string    `json:"error,omitempty"`
 	// Ledgers has the ledger before which all is missing, by partition.
 	Ledgers map[string]int64 `json:"ledgers,omitempty"`
+	Skip    *skip            `json:"skip,omitempty"`
 }
 
 // row returns the row for the span from since, which is 0 if unknown, to until. Both are in Unix ms.

@@ -20,6 +20,7 @@ type Gap struct {
 	Until time.Time `json:"until,omitzero"`
 
 	ledgers map[string]int64 // see spanRecord
+	skip    *skip
 }
 
 // String returns a line of wayside load --missing.
@@ -142,9 +143,16 @@ func (c *connection) missing(ctx context.Context, gateway string) (gaps []Gap, e
 			gap.Since = cmp.Or(span.Since, span.Backup)
 			gap.ledgers = span.Ledgers
 			spans = append(spans, span)
+			if gap.Gateway == AnyGateway {
+				gap.skip = span.Skip
+			}
 		}
 
 		gaps = append(gaps, gap)
+	}
+
+	if gaps, err = c.reconcileSkips(ctx, gaps); err != nil {
+		return nil, err
 	}
 
 	gaps = slices.DeleteFunc(gaps, func(g Gap) bool { return slices.ContainsFunc(spans, g.isCountedBy) })

@@ -2,6 +2,7 @@ package load
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -26,6 +27,8 @@ type queueChecks struct {
 	since   edge.Position
 	checked map[string]bool // by lineage; nil unless a loss is still possible
 	unsaved []string        // the lineages for the next commit; "" stands for since itself
+
+	completeUntil *int64 // at the first skip; finding it reads the whole table
 }
 
 func (q *queueChecks) needs(lineage string) bool { return q.checked != nil && !q.checked[lineage] }
@@ -96,19 +99,53 @@ func (c *connection) saveQueueChecks(ctx context.Context, source, subscription s
 }
 
 // checkQueue commits a gap if row is the first reading of its queue since the cloud can have deleted some, and its
-// index shows that readings are missing. That gap covers the other queues too.
+// index shows that readings are missing. The checks go on, because a gap record can still explain that.
 func (s *session) checkQueue(ctx context.Context, p *partition, m *message, row *readingRow) error {
-	// A queue that the table lacks can be that of a later route, which need not begin at the index 0.
-	mustBeginAtZero := len(p.queues.checked) == 0
-	p.queues.add(*row.lineage)
+	order := len(p.queues.checked)
 
-	skips, err := s.db.skipsIndexes(ctx, row, mustBeginAtZero)
-	if err != nil || !skips {
+	// A queue that the table lacks can be that of a later route, which need not begin at the index 0.
+	found, err := s.db.findSkip(ctx, row, order == 0)
+	if err != nil {
 		return err
 	}
 
-	p.queues.end()
-	first := &firstEntry{Position: m.entry.Position, time: max(row.time, m.publishTime)}
+	if found != nil {
+		found.Checks = fmt.Sprint(p.name, " ", p.queues.since.Ledger, ":", p.queues.since.Entry)
+		found.Order = order
+		if err := s.recordSkip(ctx, p, found, m.entry.Position.Ledger, max(row.time, m.publishTime)); err != nil {
+			return err
+		}
+	}
 
-	return s.recordLoss(ctx, []*survey{{partition: p.name, saved: new(p.received.Position), first: first}})
+	p.queues.add(*row.lineage)
+
+	return nil
+}
+
+// recordSkip commits the gap for a skip that ends in a ledger, at the time until.
+func (s *session) recordSkip(ctx context.Context, p *partition, found *skip, ledger, until int64) error {
+	if p.queues.completeUntil == nil {
+		complete, err := s.db.completeUntil(ctx)
+		if err != nil {
+			return err
+		}
+
+		p.queues.completeUntil = &complete
+	}
+
+	since := *p.queues.completeUntil
+	if since > until {
+		since = 0
+	}
+
+	var b batch
+	b.addGap(skipGap(s.Topic.String(), since, until, map[string]int64{p.name: ledger}, found))
+	if _, err := s.db.store(ctx, &b, s.Source, s.Subscription, nil); err != nil {
+		return err
+	}
+
+	s.Log.Error("the database lacks readings that the cloud has deleted or a gateway has dropped; "+
+		"wayside load --missing lists the span", "lineage", found.Lineage, "first", found.First, "last", found.Last)
+
+	return nil
 }

@@ -67,7 +67,9 @@ func (v *survey) hasLoss(e evidence) bool {
 		return lacksAcknowledged || isOlderThanRetention || (stoppedAtEntry && isRestored)
 	}
 
-	skipsIndexes := first.hasIndex && !first.beginsQueue && !first.follows
+	// Without a sign of a restore, the check of the queue judges the index, because a gap record can still explain it.
+	isCheckedLater := !isRestored && v.clearsOnlyOneQueue()
+	skipsIndexes := first.hasIndex && !first.beginsQueue && !first.follows && !isCheckedLater
 
 	switch {
 	case first.isStored:

@@ -158,19 +158,6 @@ func (c *connection) find(ctx context.Context, row *readingRow) (isStored, follo
 	return rows[0][0] == "t", rows[0][1] == "t", nil
 }
 
-// skipsIndexes reports whether indexes are missing just before a reading, and no gap explains the first of them. Unless
-// mustBeginAtZero is set, that needs an earlier reading of its queue.
-func (c *connection) skipsIndexes(ctx context.Context, row *readingRow, mustBeginAtZero bool) (bool, error) {
-	rows, err := c.query(ctx, `SELECT 1 FROM (
-		  SELECT greatest(max(idx), (`+selectReadUpTo+`), CASE WHEN $3 THEN -1 END) AS previous
-		  FROM readings WHERE lineage = $1 AND idx <= $2
-		) AS queue WHERE previous < $2 - 1
-		  AND NOT EXISTS (SELECT FROM gaps WHERE lineage = $1 AND previous + 1 BETWEEN first AND last)`,
-		row.lineage, row.index, mustBeginAtZero)
-
-	return len(rows) > 0, err
-}
-
 // completeUntil returns the time of the last reading of the gateway that is furthest behind, in Unix ms, or 0.
 func (c *connection) completeUntil(ctx context.Context) (int64, error) {
 	rows, err := c.query(ctx, `SELECT `+inMilliseconds("min(latest)")+` FROM
