@@ -147,11 +147,10 @@ func measureIdleProducer(t *testing.T) int64 {
 	const topics = 300
 
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionZstd })
+
+	// Forwarders that run at once leave gaps between the producers' stacks, which would count as in use.
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
-	}
-
-	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), 1)
 	}
 
