@@ -38,6 +38,17 @@ func (ps problems) has(codes ...string) bool {
 	return slices.ContainsFunc(ps, func(p problem) bool { return slices.Contains(codes, p.Code) })
 }
 
+// count returns the sum of the counts of the problems that have one of the codes.
+func (ps problems) count(codes ...string) (sum int) {
+	for _, p := range ps {
+		if slices.Contains(codes, p.Code) {
+			sum += p.Count
+		}
+	}
+
+	return sum
+}
+
 // problems returns the health problems that need attention. A failed request counts as one. Concurrent callers share a
 // request, so that the checks do not overload the broker.
 func (s *site) problems() problems {
@@ -222,6 +233,15 @@ func (s *site) deleteRemovedRoutes() {
 
 	for _, route := range status.Sections.Uplink.OrphanedRoutes {
 		s.check(s.admin(http.MethodPost, "wayside/uplink/routes/delete", fmt.Sprintf(`{"route": %q}`, route.Name), nil))
+		s.discarded += int(route.Messages)
+	}
+}
+
+// checkDiscarded checks that health counts as lost exactly the messages that deleteRemovedRoutes has discarded.
+func (s *site) checkDiscarded() {
+	lost := func() int { return s.problems().count("uplink_messages_lost") }
+	if !s.eventually(patience, func() bool { return lost() == s.discarded }) {
+		s.failf("the operator discarded %d messages, but health counts %d as lost", s.discarded, lost())
 	}
 }
 
@@ -337,6 +357,11 @@ func (s *site) checkRecovery(steps []step) {
 
 	s.correctRejectedSensor()
 	s.deleteRemovedRoutes()
+	if s.discarded > 0 && !s.overflows {
+		s.checkDiscarded()
+		incidents = append(incidents, "uplink_messages_lost")
+	}
+
 	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
 	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))
 	s.awaitHealth(present, patience)

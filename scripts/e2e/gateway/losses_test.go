@@ -151,14 +151,7 @@ func (s *site) sampleCounters() {
 // counted returns the total of a metric, or the count of its health incidents if that is higher. Only the incidents
 // include the last moments before a stop, and the queues that an edit has replaced.
 func (s *site) counted(metric string, codes ...string) int {
-	n := 0
-	for _, p := range s.problems() {
-		if slices.Contains(codes, p.Code) {
-			n += p.Count
-		}
-	}
-
-	return max(n, s.counters.sum(metric, ""))
+	return max(s.problems().count(codes...), s.counters.sum(metric, ""))
 }
 
 // An origin is the place of a forwarded message in the store that has sent it.

@@ -130,6 +130,7 @@ type site struct {
 
 	certificate string    // the file with the TLS certificate and its key
 	streams     []*stream // of the bystanders
+	discarded   int       // messages in the backlogs that deleteRemovedRoutes has deleted
 
 	sent     atomic.Int64 // bytes that clients have sent
 	requests atomic.Int64 // requests that clients have sent
