@@ -46,7 +46,7 @@ func TestMessagesThatPassThroughAFullDiskReplaceNoBacklog(t *testing.T) {
 				local := mustOpenLog(t, r.store, "local")
 				r.append(c.entries, 100<<10)
 				stored := r.entries
-				r.settle()
+				settle(r.t, r.store)
 
 				edgetest.FillDisk(t, dir)
 				passThrough(t, local, 200)

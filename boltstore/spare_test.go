@@ -36,7 +36,7 @@ func openRingBuffer(t *testing.T, dir string) *ringBuffer {
 	r := &ringBuffer{t: t}
 	r.open(o)
 	r.append(120, 100<<10)
-	r.settle()
+	settle(r.t, r.store)
 
 	if len(r.store.db.Volumes) < 2 || len(spareFiles(t, dir)) != 1 {
 		t.Fatalf("got the files %v and %v, want volumes and one spare", dataFiles(t, dir), spareFiles(t, dir))
@@ -86,16 +86,6 @@ func (r *ringBuffer) appendOnFullDisk(n, size int) (fewest int) {
 	}
 
 	return fewest
-}
-
-// settle runs the store's background work to its end.
-func (r *ringBuffer) settle() {
-	must(r.t, onCommitter(r.store, func() error {
-		for r.store.committer.backgroundStep() {
-		}
-
-		return nil
-	}))
 }
 
 func spareFiles(t *testing.T, dir string) []string {
@@ -157,7 +147,7 @@ func TestStoreWithoutASpareKeepsItsBacklogOnAFullDiskUntilAppendsNeedRoom(t *tes
 		edgetest.FillDisk(t, dir)
 
 		r.open(r.store.db.Opts)
-		r.settle()
+		settle(r.t, r.store)
 		wantEntries(t, r.log, stored)
 
 		r.appendOnFullDisk(200, 100<<10)
@@ -184,7 +174,7 @@ func TestLowerLimitOnAFullDiskKeepsTheJournalsFiles(t *testing.T) {
 			t.Errorf("a backlog of %d entries has shrunk to %d", before, fewest)
 		}
 
-		r.settle()
+		settle(r.t, r.store)
 		if got := r.store.db.Capacity.JournalBytes(); got < journalBytes-r.store.db.Opts.JournalBytes {
 			t.Errorf("the journal's files have shrunk from %d to %d bytes", journalBytes, got)
 		}
@@ -198,7 +188,7 @@ func TestSpareIsDeletedWithTheLastVolumeIfTheDiskHasRoom(t *testing.T) {
 
 	must(t, await(r.log.Roll))
 	must(t, await(func(done func(error)) { r.log.Trim(r.entries[len(r.entries)-1].Position.Next(), done) }))
-	r.settle()
+	settle(r.t, r.store)
 
 	if len(dataFiles(t, dir)) != 1 || len(spareFiles(t, dir)) != 0 {
 		t.Errorf("got the files %v and %v, want only a main file", dataFiles(t, dir), spareFiles(t, dir))
