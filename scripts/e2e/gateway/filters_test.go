@@ -38,7 +38,11 @@ func mqttStreams(s *site) (all []*stream) {
 			st.target = "plant"
 			st.padded = true
 			st.otherKeys = slices.Delete(plantNames(), i, i+1)
-			st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
+			clientID := fmt.Sprint("plant-", i)
+			st.local = s.mqttSubscriber("mqtt", clientID, name)
+			if st.bulky {
+				st.session = clientID
+			}
 		}
 
 		all = append(all, st)

@@ -25,6 +25,9 @@ const (
 	ruleDroppedMetric  = "wayside_rule_dropped_total"
 	ruleRepeatedMetric = "wayside_rule_repeated_total"
 
+	// sessionDroppedMetric is not one of the broker's metrics. sessionDrops derives it from the list of sessions.
+	sessionDroppedMetric = "session_dropped_total"
+
 	// gapInterval is how often the uplink sends gap records.
 	gapInterval = time.Minute
 )
@@ -54,6 +57,47 @@ func (s *site) mayLose(st *stream, r *receiver) bool {
 	return s.overflows && (r.name == "cloud" || (st.absent && st.bulky))
 }
 
+// droppedFromQueue returns the number of messages that the broker counts as dropped from the queue of a receiver with
+// an MQTT session. An overflow can leave 1 MiB for all queues, which is no more than a few bulky messages.
+func (s *site) droppedFromQueue(st *stream, r *receiver) int {
+	if !s.overflows || st.session == "" || r.name == "cloud" {
+		return 0
+	}
+
+	s.sampleCounters()
+
+	return s.counters.sum(sessionDroppedMetric, strconv.Quote(st.session))
+}
+
+// sessionDrops returns lines in the format of metrics, with the messages that the streams' sessions have lost for lack
+// of room.
+func (s *site) sessionDrops() (page string, _ error) {
+	for _, st := range s.streams {
+		if st.session == "" {
+			continue
+		}
+
+		var list struct {
+			Sessions []struct {
+				ClientID    string
+				Dropped     int
+				DropReasons []string
+			}
+		}
+		if err := s.admin(http.MethodGet, "wayside/mqtt/sessions?search="+st.session, "", &list); err != nil {
+			return "", err
+		}
+
+		for _, session := range list.Sessions {
+			if slices.Equal(session.DropReasons, []string{"queueFull"}) {
+				page += fmt.Sprintf("%s{client=%q} %d\n", sessionDroppedMetric, session.ClientID, session.Dropped)
+			}
+		}
+	}
+
+	return page, nil
+}
+
 // counters adds up the growth of the broker's counters, which a restart or an edit resets.
 type counters struct {
 	mu        sync.Mutex
@@ -76,7 +120,9 @@ func (c *counters) add(page string) (grown bool) {
 		c.totals = map[string]int{}
 	}
 
-	wanted := []string{droppedMetric, missingMetric, repeatedMetric, ruleDroppedMetric, ruleRepeatedMetric}
+	wanted := []string{
+		droppedMetric, missingMetric, repeatedMetric, ruleDroppedMetric, ruleRepeatedMetric, sessionDroppedMetric,
+	}
 	current := map[string]int{}
 	for line := range strings.Lines(page) {
 		if !slices.ContainsFunc(wanted, func(name string) bool { return strings.HasPrefix(line, name) }) {
@@ -138,9 +184,14 @@ func (s *site) sampleCounters() {
 	for i := range maxSamples {
 		status, page, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet,
 			"http://"+s.listen["admin"]+"/metrics", "")
+		drops, dropsErr := s.sessionDrops()
+		if dropsErr != nil { // the configuration may have no MQTT listener
+			s.logf("no sessions: %v", dropsErr)
+		}
+
 		if err != nil || status != http.StatusOK {
 			s.logf("no metrics: status %d: %v", status, err)
-		} else if grown := s.counters.add(string(page)); !grown && i > 0 {
+		} else if grown := s.counters.add(string(page) + drops); !grown && i > 0 {
 			return
 		}
 
@@ -339,7 +390,7 @@ func (s *site) lostMessages() (routed map[string][]reading, local int) {
 		for _, r := range st.receivers {
 			missing, _ := st.compare(r)
 			if r.name != "cloud" {
-				local += len(missing)
+				local += max(0, len(missing)-s.droppedFromQueue(st, r))
 				continue
 			}
 

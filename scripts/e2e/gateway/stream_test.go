@@ -34,6 +34,7 @@ type stream struct {
 	interval  time.Duration
 	publish   publisher
 	local     subscriber // nil if the bystander only publishes
+	session   string     // the client ID of a local MQTT subscriber that gets bulky messages; see droppedFromQueue
 	target    string     // its cloud topic, or "" if it is not routed
 	otherKeys []string   // the keys of the other streams on the target
 	bulky     bool       // its messages are large while a step overflows the store
@@ -582,7 +583,7 @@ func (b *bystanders) checkArrivals(st *stream, r *receiver) {
 			return missing[len(missing)-1] < st.lastAcked()
 		}
 
-		return len(missing) == 0
+		return len(missing) == 0 || len(missing) <= s.droppedFromQueue(st, r)
 	})
 	if !complete {
 		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
