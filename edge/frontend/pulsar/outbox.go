@@ -142,8 +142,12 @@ func (o *outbox) tryReply(build func() proto.Message, lease memory.Lease) (built
 	return true, true
 }
 
-// addLocked queues a control frame.
+// addLocked queues a control frame, or drops it after close. The writer may then still be writing from the buffer.
 func (o *outbox) addLocked(frame []byte) {
+	if o.closed {
+		return
+	}
+
 	o.control.add(frame)
 	o.slots.queuedBytes.Add(int64(len(frame)))
 }
