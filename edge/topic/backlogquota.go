@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"wayside/edge"
@@ -65,8 +66,13 @@ func (re *Retention) exempts(input edge.TopicName) bool {
 // backlog returns the entries that the durable subscriptions hold.
 func (re *Retention) backlog() edge.Backlog { return re.backlogWithout(nil) }
 
-// rereads maps the name of a subscription to the last entry that it reads again; see ExpectReread.
-type rereads map[string]edge.Position
+// rereads maps the name of a subscription to the entries that it reads again; see ExpectReread.
+type rereads map[string]reread
+
+type reread struct {
+	last    edge.Position // edge.Latest while any is running
+	running int           // the calls of BeginReread that have not ended
+}
 
 // backlogWithout is backlog without the entries that are only reread. ends may be nil.
 func (re *Retention) backlogWithout(ends *rereads) edge.Backlog {
@@ -89,7 +95,17 @@ func backlogOf(subs []*Subscription, ends *rereads) edge.Backlog {
 
 // ExpectReread must be called before the subscription of a copier or a rule is created or rewound. The entries that
 // are stored by then have been admitted before, so reading them again counts toward no quota. It does not block.
-func (re *Retention) ExpectReread(subscription string) {
+func (re *Retention) ExpectReread(subscription string) { re.updateReread(subscription, 0) }
+
+// BeginReread is like ExpectReread, but also covers the entries that arrive until end is called, because they wait
+// behind the stored ones. The caller must limit them. Calls may overlap.
+func (re *Retention) BeginReread(subscription string) (end func()) {
+	re.updateReread(subscription, 1)
+	return sync.OnceFunc(func() { re.updateReread(subscription, -1) })
+}
+
+// updateReread extends a reread to all stored entries, and adds change to the number that are running.
+func (re *Retention) updateReread(subscription string, change int) {
 	t := re.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,8 +120,13 @@ func (re *Retention) ExpectReread(subscription string) {
 		ends = maps.Clone(*former)
 	}
 
-	maps.DeleteFunc(ends, func(_ string, end edge.Position) bool { return !ledgers.Start().Less(end) })
-	ends[subscription] = ledgers.End()
+	r := reread{last: ledgers.End(), running: ends[subscription].running + change}
+	if r.running > 0 {
+		r.last = edge.Latest
+	}
+
+	maps.DeleteFunc(ends, func(_ string, r reread) bool { return !ledgers.Start().Less(r.last) })
+	ends[subscription] = r
 	re.rereads.Store(&ends)
 	t.env.reread.Store(t, nil)
 }
@@ -152,8 +173,8 @@ func (s *Subscription) backlogStart(ends *rereads) edge.Position {
 		return mark
 	}
 
-	if end, ok := (*ends)[s.name]; ok {
-		return edge.Max(mark, end)
+	if r, ok := (*ends)[s.name]; ok {
+		return edge.Max(mark, r.last)
 	}
 
 	return mark

@@ -60,17 +60,25 @@ type fixture struct {
 	// These are added to the broker's wall clock and to its time since boot, in nanoseconds.
 	wallOffset, uptimeOffset atomic.Int64
 
-	diskFull atomic.Bool
+	diskFull   atomic.Bool
+	storeQuota atomic.Int64 // in bytes; 0 means none
+	whenFull   broker.FullPolicy
 }
 
-// fillableStore reports a full disk while full is set.
+// fillableStore reports a quota, and a full disk while full is set.
 type fillableStore struct {
 	edge.Store
-	full *atomic.Bool
+	full  *atomic.Bool
+	quota *atomic.Int64
 }
 
 func (s fillableStore) Stats() edge.StoreStats {
 	stats := s.Store.Stats()
+	if quota := s.quota.Load(); quota > 0 {
+		stats.Quota = quota
+		stats.Capacity = quota
+	}
+
 	if s.full.Load() {
 		stats.Headroom = 32 << 20
 		stats.FreeBytes = 0
@@ -112,6 +120,7 @@ func (fx *fixture) openBroker() {
 	booted := time.Now().Add(-time.Hour)
 
 	o := broker.DefaultOptions()
+	o.WhenFull = fx.whenFull
 	o.Boot = uint64(booted.UnixMilli())
 	o.Clock = func() time.Time { return time.Now().Add(time.Duration(fx.wallOffset.Load())) }
 	o.SinceBoot = func() time.Duration { return time.Since(booted) + time.Duration(fx.uptimeOffset.Load()) }
@@ -128,7 +137,7 @@ func (fx *fixture) openBroker() {
 
 	var err error
 
-	fx.broker, err = broker.New(fillableStore{fx.store, &fx.diskFull}, o)
+	fx.broker, err = broker.New(fillableStore{fx.store, &fx.diskFull, &fx.storeQuota}, o)
 	fx.must(err)
 
 	ctx := fx.t.Context()

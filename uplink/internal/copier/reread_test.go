@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/priority"
@@ -84,6 +85,56 @@ func TestRereadWaitsForRoomAndLetsAlarmsPass(t *testing.T) {
 			t.Errorf("the queue had %v, want all stored messages in order", got)
 		}
 	})
+}
+
+func TestBurstDuringARereadDisplacesNoBacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newFixture(t, plan.Filter{Match: "a"})
+		fx.whenFull = broker.FullDropOldest
+		fx.restart()
+		fx.send("a")
+		fx.sendMany("old", storedMessages)
+		fx.settle()
+		fx.storeQuota.Store(rereadQuota)
+		fx.edit(plan.Filter{Match: "a"}, plan.Filter{Match: "old"})
+		fx.settle()
+
+		before := fx.queued(priority.Normal)
+		if !fx.copier.Lag(priority.Normal).Waiting {
+			t.Fatal("the reread does not wait")
+		}
+
+		// No time passes during the burst, so the reread cannot check for room.
+		fx.sendMany("local", storedMessages)
+		fx.broker.RunMaintenance(0)
+		fx.wantQueued(priority.Normal, before...)
+	})
+}
+
+func TestNewMessagesCountAgainAfterAReread(t *testing.T) {
+	for name, end := range map[string]func(*fixture){
+		"stopped": (*fixture).stop,
+		"finished": func(fx *fixture) {
+			fx.setQuota(100*rereadQuota, catalog.QuotaEvict)
+			fx.settle()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				fx := newRereadFixture(t)
+				fx.edit(plan.Filter{Match: "old"})
+				fx.settle()
+				end(fx)
+
+				// The copy is in an open batch, or is never made, so the source keeps the message.
+				fx.send("old")
+				fx.settle()
+				if fx.source.Retention().BacklogBytes() == 0 {
+					t.Error("a message that the source keeps for the copier counts toward no quota")
+				}
+			})
+		})
+	}
 }
 
 func TestRemovedRouteReportsTheRestOfItsReread(t *testing.T) {
