@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"wayside/edge"
@@ -70,8 +69,8 @@ func (re *Retention) backlog() edge.Backlog { return re.backlogWithout(nil) }
 type rereads map[string]reread
 
 type reread struct {
-	last    edge.Position // edge.Latest while any is running
-	running int           // the calls of BeginReread that have not ended
+	last       edge.Position // edge.Latest while there are extensions
+	extensions int           // the calls of ExtendReread that have not ended
 }
 
 // backlogWithout is backlog without the entries that are only reread. ends may be nil.
@@ -97,22 +96,18 @@ func backlogOf(subs []*Subscription, ends *rereads) edge.Backlog {
 // are stored by then have been admitted before, so reading them again counts toward no quota. It does not block.
 func (re *Retention) ExpectReread(subscription string) { re.updateReread(subscription, 0) }
 
-// BeginReread is like ExpectReread, but also covers the entries that arrive until end is called, because they wait
-// behind the stored ones. The caller must limit them. Calls may overlap.
-func (re *Retention) BeginReread(subscription string) (end func()) {
+// ExtendReread is like ExpectReread, but also covers the entries that arrive until end is called. The caller must
+// limit them, and call end once.
+func (re *Retention) ExtendReread(subscription string) (end func()) {
 	re.updateReread(subscription, 1)
-	return sync.OnceFunc(func() { re.updateReread(subscription, -1) })
+	return func() { re.updateReread(subscription, -1) }
 }
 
-// updateReread extends a reread to all stored entries, and adds change to the number that are running.
+// updateReread lets a reread cover all stored entries, and adds change to its extensions.
 func (re *Retention) updateReread(subscription string, change int) {
 	t := re.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-
-	if t.closed != nil {
-		return
-	}
 
 	ledgers := t.log.Ledgers()
 	ends := rereads{}
@@ -120,15 +115,18 @@ func (re *Retention) updateReread(subscription string, change int) {
 		ends = maps.Clone(*former)
 	}
 
-	r := reread{last: ledgers.End(), running: ends[subscription].running + change}
-	if r.running > 0 {
+	r := reread{last: ledgers.End(), extensions: ends[subscription].extensions + change}
+	if r.extensions > 0 {
 		r.last = edge.Latest
 	}
 
 	maps.DeleteFunc(ends, func(_ string, r reread) bool { return !ledgers.Start().Less(r.last) })
 	ends[subscription] = r
 	re.rereads.Store(&ends)
-	t.env.reread.Store(t, nil)
+
+	if t.closed == nil {
+		t.env.reread.Store(t, nil)
+	}
 }
 
 // RereadBytes returns the part of the store's backlog that is only reread; see Retention.ExpectReread.

@@ -147,7 +147,7 @@ type Env struct {
 	buffered      atomic.Int64              // see BufferedBytes
 	diskFullAt    atomic.Pointer[time.Time] // the last rejected append; nil after a successful one
 	unstored      atomic.Int64              // see UnstoredBytes
-	reread        sync.Map                  // the open topics on which ExpectReread was called, as keys
+	reread        sync.Map                  // the open topics that have had a reread, as keys
 	stopping      atomic.Bool               // the front ends are about to close
 	nameCount     atomic.Int64              // number of generated producer names
 	joinCount     atomic.Uint64             // number of consumers that have joined, which orders them

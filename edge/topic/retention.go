@@ -22,7 +22,7 @@ type Retention struct {
 	quotaBlocked atomic.Bool
 	unstored     atomic.Int64 // see Env.UnstoredBytes
 
-	rereads atomic.Pointer[rereads] // nil before the first call of ExpectReread
+	rereads atomic.Pointer[rereads] // nil before the first reread; see ExpectReread
 
 	// The last message that the store's quota refused. Topic.mu guards both.
 	refusedSize int64

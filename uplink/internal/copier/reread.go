@@ -72,20 +72,15 @@ func (r room) take(size int64) {
 	}
 }
 
-// beginReread sets w.endReread, for a writer that starts after a position. Until that is called, the entries that only
-// the copier holds neither hold publishers nor cause a drop. They count as limit.newer instead.
-func (w *writer) beginReread(after edge.Position) {
-	w.endReread = func() {}
-	if edge.Max(after, w.source.Ledgers().Start()).Less(w.Plan.Passes[w.pass].Stored) {
-		w.endReread = w.source.Retention().BeginReread(w.Plan.Subscription())
-	}
-}
-
 // measureRoom returns the limits of the writer's queue. The result is not nil.
 func (w *writer) measureRoom() room {
+	// The entries that only the copier holds must neither hold publishers nor cause a drop. They count as limit.newer.
+	retention := w.source.Retention()
+	retention.ExpectReread(w.Plan.Subscription())
+
 	ledgers := w.source.Ledgers()
 	sinceEdit := ledgers.BytesBetween(w.Plan.Passes[w.pass].Stored, edge.Min(w.Plan.Last().UpTo, ledgers.End()))
-	newer := max(sinceEdit-w.source.Retention().BacklogBytes(), 0)
+	newer := max(sinceEdit-retention.BacklogBytes(), 0)
 
 	r := room{}
 	queued, limits := w.Broker.BacklogLimits(w.Plan.Queue(w.prio))
@@ -107,6 +102,10 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 	w.progress()
 	w.normal.waiting.Store(true)
 	defer w.normal.waiting.Store(false)
+
+	// A burst between two measurements must not cause a drop either.
+	end := w.source.Retention().ExtendReread(w.Plan.Subscription())
+	defer end()
 
 	for async.Sleep(ctx, roomInterval) {
 		if w.Broker.Loaded(w.Plan.Source) != w.source || w.Broker.Loaded(w.Plan.Queue(w.prio)) == nil {
