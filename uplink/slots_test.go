@@ -152,6 +152,11 @@ func measureIdleProducer(t *testing.T) int64 {
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 		fx.expect(fmt.Sprint("out-", i), 1)
+
+		// A new stack has the average size at the last collection, which must not depend on GOGC or other tests.
+		if i%10 == 0 {
+			runtime.GC()
+		}
 	}
 
 	fx.awaitResting()
