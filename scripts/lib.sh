@@ -199,8 +199,8 @@ on_exit() {
   trap "trap '' INT TERM HUP; $1" EXIT
 }
 
-# lazy_gc COMMAND... runs a command that compiles. Go's compiler is faster if it collects garbage only near a limit, which
-# is for each process.
+# lazy_gc COMMAND... runs a command that compiles. Go's compiler is faster if each of its processes collects garbage only
+# near 1 GiB.
 lazy_gc() { GOGC=off GOMEMLIMIT=1GiB "$@"; }
 
 # compile OUTPUT [BUILD-ARGUMENTS] builds the product. Releases and tests both use it, so the shipped binary is the
