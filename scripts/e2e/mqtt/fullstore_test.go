@@ -273,16 +273,26 @@ func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
 
 // fillDisk leaves at most free bytes on the file system of dir.
 func fillDisk(t *testing.T, dir string, free int64) {
-	var fs syscall.Statfs_t
-	harness.Must(t, syscall.Statfs(dir, &fs))
-	size := int64(fs.Bavail)*fs.Bsize - free
-	if size <= 0 { // the store has taken the space meanwhile
-		return
-	}
-
 	f, err := os.CreateTemp(dir, "other")
 	harness.Must(t, err)
-	harness.Must(t, errors.Join(syscall.Fallocate(int(f.Fd()), 0, 0, size), f.Close()))
+	defer f.Close()
+
+	// A running broker can take space between the measurement and the allocation, which then fails as a whole.
+	harness.Eventually(t, "the disk to fill", func() bool {
+		var fs syscall.Statfs_t
+		harness.Must(t, syscall.Statfs(dir, &fs))
+		size := int64(fs.Bavail)*fs.Bsize - free
+		if size <= 0 {
+			return true
+		}
+
+		err := syscall.Fallocate(int(f.Fd()), 0, 0, size)
+		if !errors.Is(err, syscall.ENOSPC) {
+			harness.Must(t, err)
+		}
+
+		return err == nil
+	})
 }
 
 func TestBuiltShortDiskIsReportedAndLosesNothing(t *testing.T) {
