@@ -21,9 +21,10 @@ fi
 
 # Tests and tools are compiled like the product, and so share its build cache. Only the race detector needs cgo.
 # The linker strips the debug information of the product and of tests, so the compiler need not generate it.
+# make lint runs the checks of go vet, for which go test would analyze every dependency.
 export CGO_ENABLED=0
 COMPILE_FLAGS='-trimpath -gcflags=all=-dwarf=false'
-[[ ${GOFLAGS:-} = *"$COMPILE_FLAGS"* ]] || export GOFLAGS="${GOFLAGS:+$GOFLAGS }$COMPILE_FLAGS -buildvcs=false"
+[[ ${GOFLAGS:-} = *"$COMPILE_FLAGS"* ]] || export GOFLAGS="${GOFLAGS:+$GOFLAGS }$COMPILE_FLAGS -buildvcs=false -vet=off"
 
 # say TEXT prints a progress message on standard error.
 say() { echo "${0##*/}: $*" >&2; }
