@@ -15,7 +15,7 @@ test: ## run the fast tests; needs only Go
 test-all: test ## also run lint, govulncheck, race detector, real Pulsar, clients and browser; needs scripts/ci/setup
 	@scripts/ci/test-all
 
-nightly: ## run the slow tests (3 hours); LONG=1 runs their long forms, PARTS="A B" some of them; SEED=N repeats a run
+nightly: ## run the slow tests (3.5 hours); LONG=1 runs their long forms, PARTS="A B" some of them; SEED=N repeats a run
 	@scripts/ci/nightly $(if $(LONG),--long) $(PARTS)
 
 dist: ## build reproducible binaries, Debian packages and checksums for every platform; PLATFORM=arm64 builds one, TAGS=lean a lean one
@@ -24,7 +24,7 @@ dist: ## build reproducible binaries, Debian packages and checksums for every pl
 image: ## build the container image with Docker, Podman or Buildah; PLATFORM=linux/arm/v7 cross-compiles
 	@scripts/release/image $(PLATFORM)
 
-lint: ## run golangci-lint, ESLint, Prettier, shellcheck and actionlint
+lint: ## run golangci-lint, ESLint, Prettier, ruff, mypy, shellcheck and actionlint
 	@scripts/ci/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (10m)
