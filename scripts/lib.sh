@@ -21,7 +21,7 @@ fi
 
 # Tests and tools are compiled like the product, and so share its build cache. Only the race detector needs cgo.
 # The linker strips the debug information of the product and of tests, so the compiler need not generate it.
-# make lint runs the checks of go vet, for which go test would analyze every dependency.
+# Tests run without go vet, which would analyze every dependency. make lint runs its checks.
 export CGO_ENABLED=0
 COMPILE_FLAGS='-trimpath -gcflags=all=-dwarf=false'
 [[ ${GOFLAGS:-} = *"$COMPILE_FLAGS"* ]] || export GOFLAGS="${GOFLAGS:+$GOFLAGS }$COMPILE_FLAGS -buildvcs=false -vet=off"
