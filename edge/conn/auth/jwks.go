@@ -130,7 +130,7 @@ func (p *Provider) verifyIssued(t *jwt.Token) error {
 	id, _ := t.Header["kid"].(string)
 	for _, k := range keys {
 		mayMatch := k.id == id || k.id == "" || id == ""
-		if mayMatch && signedWith(t, k.key) {
+		if mayMatch && signedWith(t.Raw, k.key) {
 			return p.checkAudience(t)
 		}
 	}

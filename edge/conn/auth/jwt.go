@@ -79,7 +79,7 @@ func (p *Provider) verifySignature(t *jwt.Token) error {
 	_, symmetric := t.Method.(*jwt.SigningMethodHMAC)
 	key, err := p.tokenKey(symmetric)
 	switch {
-	case err == nil && signedWith(t, key):
+	case err == nil && signedWith(t.Raw, key):
 		return nil
 	case p.cfg.JWKS != nil && !symmetric:
 		return p.verifyIssued(t)
@@ -90,10 +90,10 @@ func (p *Provider) verifySignature(t *jwt.Token) error {
 	return errUnknownKey
 }
 
-// signedWith reports whether key verifies the signature of t. The library rejects a key whose
+// signedWith reports whether key verifies the signature of token. The library rejects a key whose
 // type does not match the algorithm, so a public key cannot serve as an HMAC secret.
-func signedWith(t *jwt.Token, key any) bool {
-	_, err := jwt.Parse(t.Raw, func(*jwt.Token) (any, error) { return key, nil },
+func signedWith(token string, key any) bool {
+	_, err := jwt.Parse(token, func(*jwt.Token) (any, error) { return key, nil },
 		jwt.WithValidMethods(algorithms), jwt.WithoutClaimsValidation())
 	return err == nil
 }
@@ -232,6 +232,15 @@ func Sign(key []byte, role string, expires time.Time) (string, error) {
 	}
 
 	return jwt.NewWithClaims(jwt.SigningMethodHS256, claims).SignedString(key)
+}
+
+// IsSignedWith reports whether token was signed with key, which is a key for [Sign]. It checks no claim.
+func IsSignedWith(token string, key []byte) bool {
+	if private := privateKey(key); private != nil {
+		return signedWith(token, private.Public())
+	}
+
+	return signedWith(token, key)
 }
 
 // privateKey parses a supported private key. It returns nil for anything else, which may be a

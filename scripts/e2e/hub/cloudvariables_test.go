@@ -104,6 +104,19 @@ func TestBuiltFleetAndLoadNeedOnlyTheVariablesAndTheOperatorsToken(t *testing.T)
 	north.run("fleet", "--url", h.URL).Want(t, harness.ExitFailed, "", "no credentials are set")
 }
 
+func TestBuiltCommandSendsTheOperatorsTokenToNoOtherCloud(t *testing.T) {
+	h := startHub(t)
+	harness.Must(t, os.Remove(h.token("ops")))
+
+	s := h.shell().in(t.TempDir())
+	foreign := s.run("token", "create", "acme.ops.1", "--key", h.Path("ca.key"))
+	foreign.Want(t, harness.ExitOK, harness.Any, harness.Any)
+	harness.PutFile(t, filepath.Join(s.dir, "ops.token"), foreign.Stdout)
+
+	s.run("fleet").Want(t, harness.ExitFailed, "", "no credentials are set")
+	s.with("TOKEN_KEY_FILE=").run("fleet").Want(t, harness.ExitFailed, "", "no credentials are set")
+}
+
 func TestBuiltFleetUsesTheSocketOfAHubThatTheVariablesName(t *testing.T) {
 	h := startHub(t)
 	h.mustPrepare("gateway", "acme", "pump-7", h.token("pump-7"))

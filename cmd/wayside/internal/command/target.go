@@ -2,9 +2,7 @@ package command
 
 import (
 	"cmp"
-	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -14,14 +12,13 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// operatorToken is the file that the first wayside fleet add writes.
-const operatorToken = "ops.token"
-
 // CloudHelp is a paragraph for the help of a command whose [Target] prefers the cloud.
 const CloudHelp = "Without --url and -c, the command takes the cloud as wayside fleet add does: from --cloud, or " +
 	"from the variables SERVICE_URL, ADMIN_URL, CURL_CA_BUNDLE and TENANT, or else it uses the local broker. For that " +
-	"cloud, it reads the token " + operatorToken + " beside the file of --cloud, or the tenant's beside " +
-	"ADMIN_TOKEN_FILE, or else the one in the current directory."
+	"cloud, it reads the token " + adminclient.OperatorToken + " beside the file of --cloud, or the tenant's beside " +
+	"ADMIN_TOKEN_FILE, or else the one in the current directory. If TOKEN_KEY_FILE is readable, the command sends " +
+	"only a token that this key has signed. Otherwise, the token must be beside ADMIN_TOKEN_FILE, or beside the file " +
+	"of --cloud or ADMIN_ENV."
 
 // Target chooses the broker of a command that uses the Pulsar protocol: that of --url, the cloud of the administrator's
 // variables, or the local one.
@@ -53,7 +50,7 @@ func (t *Target) AddFlags(c *cobra.Command) {
 	t.flags.StringVar(&t.URL, "url", "", "service `URL` of a Wayside or Pulsar broker (default: "+defaultBroker+")")
 	BindEnv(t.flags, "url", config.EnvURL)
 	t.flags.StringVar(&t.cloudFile, "cloud", "",
-		"use the cloud whose variables are in `FILE`, with "+operatorToken+" from its directory or the current one")
+		"use the cloud whose variables are in `FILE`, with that cloud's "+adminclient.OperatorToken)
 	AddConfigFlag(t.flags, &t.ConfigFile)
 }
 
@@ -115,7 +112,7 @@ func (t *Target) useCloud(env *Env, variables adminclient.Variables) {
 
 	credentials := &env.Credentials
 	if credentials.User == "" && credentials.TokenFile == "" {
-		credentials.TokenFile = findOperatorToken(variables, t.Tenant)
+		credentials.TokenFile = adminclient.FindOperatorToken(variables, t.Tenant)
 	}
 
 	// A hub's admin.env names no tenant. Its configuration is beside its key for tokens.
@@ -144,31 +141,6 @@ func loadLeniently(env *Env, file string) *config.Config {
 	return &loaded.Config
 }
 
-// findOperatorToken returns the file with the operator's token, or "". The current directory comes last, because it can
-// hold the token of another cloud, such as that of the hub from which the fleet has moved.
-func findOperatorToken(variables adminclient.Variables, tenant string) string {
-	var dirs []string
-	if variables.File != "" {
-		dirs = append(dirs, filepath.Dir(variables.File))
-	}
-
-	// The administrator's token can serve several tenants. A file that cannot be read has no role.
-	adminDir := filepath.Dir(variables.Get("ADMIN_TOKEN_FILE"))
-	_, role, _ := adminclient.ReadToken(filepath.Join(adminDir, operatorToken))
-	if strings.HasPrefix(role, tenant+".") {
-		dirs = append(dirs, adminDir)
-	}
-
-	for _, dir := range append(dirs, ".") {
-		name := filepath.Join(dir, operatorToken)
-		if _, err := os.Lstat(name); err == nil {
-			return name
-		}
-	}
-
-	return ""
-}
-
 // IsCloud reports whether the broker is the cloud of the variables.
 func (t *Target) IsCloud() bool { return t.URLName == "SERVICE_URL" }
 
@@ -180,7 +152,9 @@ func (t *Target) CredentialsAdvice() string {
 	case t.IsLocalHub:
 		return flags + "on a hub, run this command with sudo"
 	case t.IsCloud():
-		return flags + "without them, this command uses " + operatorToken + " in the current directory"
+		return flags + "without them, this command sends " + adminclient.OperatorToken + " only if TOKEN_KEY_FILE " +
+			"has signed it, or if that key is unavailable and the token is beside ADMIN_TOKEN_FILE or the file of " +
+			"the cloud's variables"
 	default:
 		return flags + "on the gateway, use sudo and omit --url"
 	}
