@@ -529,6 +529,9 @@ func TestHubAdoptsAFleetWithoutARegister(t *testing.T) {
 		h.command("prepare-cloud "+verb).want(t, exit.OK, anything, "")
 	}
 
+	// A hub's own reader can create the register again, so a plain broker deletes it.
+	h.stop()
+	h.testBroker = serve(t, h.dir+"/data")
 	h.mustCall("DELETE", "persistent/acme/status/wayside.gateways?force=true", "")
 	h.mustCall("DELETE", "namespaces/acme/commands/autoTopicCreation", "")
 	h.stop()
