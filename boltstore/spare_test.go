@@ -325,7 +325,10 @@ func (q *faultSequence) recycleFiles(faults *spareFaults) {
 	}
 
 	synctest.Wait()
+	q.close()
 	q.copyVolumeToSpare()
+	q.start(nil)
+	synctest.Wait()
 	q.host.Inject(faults.inject)
 	ct := q.model.topics[name]
 
@@ -348,7 +351,10 @@ func (q *faultSequence) recycleFiles(faults *spareFaults) {
 	}
 }
 
-// copyVolumeToSpare durably overwrites the start of the spare with the oldest volume.
+// copyVolumeToSpare durably replaces the spare of a closed store with a larger one that starts with the oldest volume.
+//
+// The store rejects appends instead of using a spare that has less room than the main file. Its own spare has the room
+// of one of these small volumes, but a flush can find the main file too small with almost 400 KiB left.
 func (q *faultSequence) copyVolumeToSpare() {
 	dir := q.opts.Path
 	pages, err := os.ReadFile(filepath.Join(dir, dataFiles(q.t, dir)[0]))
@@ -356,6 +362,8 @@ func (q *faultSequence) copyVolumeToSpare() {
 	spare, err := os.OpenFile(spareFiles(q.t, dir)[0], os.O_WRONLY, 0)
 	q.check(err)
 
-	_, err = spare.WriteAt(pages, 0)
+	content := make([]byte, 2<<20)
+	copy(content, pages)
+	_, err = spare.WriteAt(content, 0)
 	q.check(errors.Join(err, spare.Sync(), spare.Close()))
 }
