@@ -353,8 +353,8 @@ func (q *faultSequence) recycleFiles(faults *spareFaults) {
 
 // copyVolumeToSpare durably replaces the spare of a closed store with a larger one that starts with the oldest volume.
 //
-// The store rejects appends instead of using a spare that has less room than the main file. Its own spare has the room
-// of one of these small volumes, but a flush can find the main file too small with almost 400 KiB left.
+// The store uses a spare only if it has more room than the main file, and otherwise rejects appends. The spare must
+// therefore have room for the largest flush, which one that is sized for this test's small volumes does not.
 func (q *faultSequence) copyVolumeToSpare() {
 	dir := q.opts.Path
 	pages, err := os.ReadFile(filepath.Join(dir, dataFiles(q.t, dir)[0]))

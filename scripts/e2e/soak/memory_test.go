@@ -214,7 +214,8 @@ func (f *flood) monitor() {
 	isCutOff := make([]bool, 6)
 	err := concurrently(len(isCutOff), func(i int) error {
 		err := get(i)
-		if isCutOff[i] = errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF); isCutOff[i] {
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			isCutOff[i] = true
 			return nil
 		}
 

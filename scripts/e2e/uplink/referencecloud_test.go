@@ -24,7 +24,7 @@ type siteCloud struct {
 	mu       sync.Mutex
 	numbers  map[string][]int // the message numbers of each sensor, sorted
 	readings map[int]bool     // the queue indexes of the messages in siteReadings
-	late     []int            // those of the readings that have followed a newer one of their sensor
+	late     []int            // the queue indexes of the readings that arrived after a newer one of their sensor
 	gaps     []siteGap
 }
 
