@@ -16,15 +16,13 @@ import (
 	"wayside/uplink/api"
 )
 
-// siteCloud records what reaches the reference site's cloud topics. A repeated or reordered message fails the test,
-// except for a late reading that a gap record counts as unsure.
+// siteCloud records what reaches the reference site's cloud topics. A repeated or reordered message fails the test.
 type siteCloud struct {
 	client pulsar.Client
 
 	mu       sync.Mutex
-	numbers  map[string][]int // the message numbers of each sensor, sorted
+	numbers  map[string][]int // the message numbers of each sensor
 	readings map[int]bool     // the queue indexes of the messages in siteReadings
-	late     []int            // the queue indexes of the readings that arrived after a newer one of their sensor
 	gaps     []siteGap
 }
 
@@ -82,24 +80,18 @@ func (c *siteCloud) record(m pulsar.Message) error {
 		return err
 	}
 
-	next := c.nextLocked(m.Key())
-	isReading := strings.Contains(m.Topic(), siteReadings)
-	at, isRepeat := slices.BinarySearch(c.numbers[m.Key()], number)
-	if isRepeat || (number < next && !isReading) {
+	if next := c.nextLocked(m.Key()); number < next {
 		return fmt.Errorf("message %d of %s follows message %d", number, m.Key(), next-1)
 	}
 
-	c.numbers[m.Key()] = slices.Insert(c.numbers[m.Key()], at, number)
+	c.numbers[m.Key()] = append(c.numbers[m.Key()], number)
 
-	if !isReading {
+	if !strings.Contains(m.Topic(), siteReadings) {
 		return nil
 	}
 
 	origin, err := harness.OriginOf(m)
 	c.readings[origin.Index] = true
-	if number < next {
-		c.late = append(c.late, origin.Index)
-	}
 
 	return err
 }
@@ -179,13 +171,6 @@ func (s *referenceSite) verify(countedAsDropped int) {
 
 		if arrived > gap.Kept {
 			s.t.Fatalf("%d messages have arrived, but are in the gap record %+v", arrived, gap)
-		}
-	}
-
-	// A stopped gateway's socket can deliver its last batch after the next process has dropped it and sent newer ones.
-	for _, i := range s.cloud.late {
-		if !slices.ContainsFunc(s.cloud.gaps, func(g siteGap) bool { return g.From <= i && i < g.From+g.Unsure }) {
-			s.t.Fatalf("reading %d has arrived out of order, and is unsure in none of %+v", i, s.cloud.gaps)
 		}
 	}
 

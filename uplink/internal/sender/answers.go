@@ -68,7 +68,7 @@ func (b *bridge) check(cmd *pulsarpb.BaseCommand) (*pulsarpb.BaseCommand, error)
 	}
 
 	if cmd.GetType() == pulsarpb.BaseCommand_SEND_RECEIPT && b.sends > 0 {
-		b.sends--
+		b.setSendsLocked(b.sends - 1)
 	} else if err := b.conn.CountUnsolicited(); err != nil {
 		return nil, err
 	}

@@ -27,6 +27,8 @@ const unusedConnTimeout = time.Minute
 //     client with the type that it expects, or concerns one of its producers or consumers; see answers.go.
 //   - The cloud never receives the empty message that stands for a Frame. It would store it under the frame's
 //     sequence ID, and then drop the frame as a duplicate.
+//   - The kernel never goes on sending a frame after the socket is closed or the process has ended. The frame could
+//     follow newer messages, which another run sends under its own producer name.
 //
 // One goroutine copies each direction.
 type bridge struct {
@@ -166,7 +168,7 @@ func (b *bridge) noteCommand(cmd *pulsarpb.BaseCommand) (pr *Producer, wanted bo
 
 	switch cmd.GetType() {
 	case pulsarpb.BaseCommand_SEND:
-		b.sends++
+		b.setSendsLocked(b.sends + 1)
 		pr = b.producers[cmd.Send.GetProducerId()]
 
 		return pr, pr != nil || b.client.isStandalone
@@ -201,6 +203,19 @@ func (b *bridge) noteCommand(cmd *pulsarpb.BaseCommand) (pr *Producer, wanted bo
 	}
 
 	return nil, true
+}
+
+// setSendsLocked sets the number of sends that await a receipt. While there are any, closing the socket resets it.
+func (b *bridge) setSendsLocked(n int) {
+	const reset, closeInOrder = 0, -1
+
+	b.sends = n
+	linger := closeInOrder
+	if n > 0 {
+		linger = reset
+	}
+
+	_ = b.conn.Socket().SetLinger(linger) // it may be closed already
 }
 
 // noteProducerLocked finds the Producer that q opens. It reports false if the call has timed out while q has waited

@@ -292,3 +292,64 @@ func TestUnusedConnectionIsClosed(t *testing.T) {
 	pr.Close()
 	awaitNoConnection(owner)
 }
+
+// A frame that the kernel delivers after its connection was closed could follow newer messages of another run.
+func TestClosedConnectionDoesNotFinishASend(t *testing.T) {
+	arriving := make(chan struct{})
+	closed := make(chan struct{})
+	delivered := make(chan int64)
+
+	var fx *cloudFixture
+	fx = newCloudFixture(t, first(pulsarpb.BaseCommand_PRODUCER, func(peer *wiretest.Peer, got *wiretest.Received) {
+		_ = peer.Send(fx.confirm(got))
+		_, _ = peer.Conn().Read(make([]byte, 1))
+		close(arriving)
+		<-closed
+		n, _ := io.Copy(io.Discard, peer.Conn())
+		delivered <- n
+	}))
+
+	pr, err := fx.pool.OpenProducer(t.Context(), ProducerOptions{Topic: testTopic, Name: "p"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pr.Close()
+
+	const size = testMessageSize / 2 // more than the cloud's socket takes, and less than the gateway's
+	frame := testFrame()
+	frame.Payload = make([]byte, size)
+	go func() { _, _ = pr.Send(t.Context(), frame) }()
+
+	<-arriving
+	for state, _ := readSocketState(pr.socket); state.acked+int64(state.queued) < size; {
+		time.Sleep(time.Millisecond)
+		state, _ = readSocketState(pr.socket)
+	}
+
+	_ = pr.socket.Close() // as the end of the process does
+	close(closed)
+	if n := <-delivered; n >= size {
+		t.Errorf("the cloud has received all %d bytes of the frame", n)
+	}
+}
+
+func TestConnectionEndsInOrderAfterItsReceipts(t *testing.T) {
+	ended := make(chan error)
+
+	var fx *cloudFixture
+	fx = newCloudFixture(t, first(pulsarpb.BaseCommand_SEND, func(peer *wiretest.Peer, got *wiretest.Received) {
+		_ = peer.Send(fx.confirm(got))
+		_, err := io.Copy(io.Discard, peer.Conn())
+		ended <- err
+	}))
+
+	pr := fx.mustOpen()
+	if _, err := pr.Send(t.Context(), testFrame()); err != nil {
+		t.Fatal(err)
+	}
+
+	_ = pr.socket.Close()
+	if err := <-ended; err != nil {
+		t.Errorf("the cloud has seen: %v", err)
+	}
+}

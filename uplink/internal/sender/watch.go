@@ -131,10 +131,7 @@ func (w *sendWatch) check() bool {
 		pool.TestPackets()
 		pool.doubt.raise()
 		pr.resetSocket(cause)
-	case w.inTransit():
-		_ = pr.socket.SetLinger(0) // if the relay closes the socket, the kernel must not go on sending the frame
-		return true
-	case silence < timeout:
+	case w.inTransit(), silence < timeout:
 		return true
 	case reducible > smallestBatches && pool.Breaker.SilentSince(w.progressAt): // a proxy may have buffered the batches
 		pool.doubt.raise()
