@@ -64,15 +64,15 @@ func (s *requestSlots) acquire(r *http.Request) (release func(), err error) {
 }
 
 // transfer calls fn, which reads from or writes to the client of w while it holds a slot. If that takes
-// longer than transferGrace and another request waits, it makes the connection fail.
-func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
+// longer than grace and another request waits, it makes the connection fail.
+func (s *requestSlots) transfer(w http.ResponseWriter, grace time.Duration, fn func()) {
 	var watching sync.WaitGroup
 	done := make(chan struct{})
 	defer watching.Wait()
 	defer close(done)
 
 	watching.Go(func() {
-		for delay := transferGrace; ; delay = transferGrace / 10 {
+		for delay := grace; ; delay = transferGrace / 10 {
 			select {
 			case <-done:
 				return
@@ -88,6 +88,22 @@ func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
 		}
 	})
 	fn()
+}
+
+// slotWriter writes the response of a request that holds a slot. Only its writes count toward transferGrace, and not
+// the time that the broker takes to produce them.
+type slotWriter struct {
+	http.ResponseWriter
+	slots *requestSlots
+	spent time.Duration
+}
+
+func (w *slotWriter) Write(p []byte) (n int, err error) {
+	began := time.Now()
+	w.slots.transfer(w.ResponseWriter, transferGrace-w.spent, func() { n, err = w.ResponseWriter.Write(p) })
+	w.spent += time.Since(began)
+
+	return n, err
 }
 
 // serve calls h and writes its value, while it holds a slot.
@@ -107,19 +123,19 @@ func (s *requestSlots) serve(w http.ResponseWriter, r *http.Request, h Handler) 
 	defer release()
 
 	if hasLargeBody(r) {
-		s.transfer(w, readBody)
+		s.transfer(w, transferGrace, readBody)
 	}
 
 	value, err := h(r)
-	if err == nil {
-		s.transfer(w, func() { err = writeResponse(w, value) })
+	if err != nil {
+		return err
 	}
 
-	return err
+	return writeResponse(&slotWriter{ResponseWriter: w, slots: s}, value)
 }
 
 // LimitConcurrency returns a handler that runs h for at most n requests at once. Hosts take turns, and a
-// request that takes more than a second is aborted if another one waits.
+// client that takes more than a second to receive its response is disconnected if another request waits.
 func (rt *Router) LimitConcurrency(n int, h http.Handler) http.Handler {
 	slots := newRequestSlots(n)
 
@@ -131,6 +147,6 @@ func (rt *Router) LimitConcurrency(n int, h http.Handler) http.Handler {
 		}
 		defer release()
 
-		slots.transfer(w, func() { h.ServeHTTP(w, r) })
+		h.ServeHTTP(&slotWriter{ResponseWriter: w, slots: slots}, r)
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"regexp"
 	"slices"
@@ -200,35 +199,14 @@ func (f *flood) monitor() {
 		"/admin/v2/persistent/" + floodNamespace,
 		"/admin/v2/persistent/" + floodNamespace + "/t/stats",
 	}
-	get := func(i int) error {
+	err := concurrently(6, func(i int) error {
 		err := f.request("GET", paths[i%len(paths)], "")
 		if err != nil && strings.Contains(err.Error(), "Not enough memory for these statistics") {
 			return nil
 		}
 
 		return err
-	}
-
-	// The broker cuts off a response that takes more than a second while other requests wait, as a large one can on a
-	// busy machine. Such a request must succeed alone.
-	isCutOff := make([]bool, 6)
-	err := concurrently(len(isCutOff), func(i int) error {
-		err := get(i)
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			isCutOff[i] = true
-			return nil
-		}
-
-		return err
 	})
-
-	for i := range isCutOff {
-		if isCutOff[i] {
-			f.t.Logf("%s was cut off", paths[i%len(paths)])
-			err = errors.Join(err, get(i))
-		}
-	}
-
 	if err = errors.Join(err, f.request("GET", "/metrics", "")); err != nil {
 		f.t.Fatal(err)
 	}
