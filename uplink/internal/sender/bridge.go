@@ -41,7 +41,7 @@ type bridge struct {
 	requests   map[uint64]request   // those that await an answer, by request ID
 	producers  map[uint64]*Producer // by producer ID; the values are nil if client.isStandalone
 	subscribed bool                 // only a standalone client has consumers
-	sends      int                  // those that await a receipt
+	sends      int                  // those without a receipt, including refused ones
 	used       bool                 // the client has sent a command since the last call of isUnused
 }
 
@@ -205,7 +205,7 @@ func (b *bridge) noteCommand(cmd *pulsarpb.BaseCommand) (pr *Producer, wanted bo
 	return nil, true
 }
 
-// setSendsLocked sets the number of sends that await a receipt. While there are any, closing the socket resets it.
+// setSendsLocked sets the number of sends without a receipt. While there are any, closing the socket resets it.
 func (b *bridge) setSendsLocked(n int) {
 	const reset, closeInOrder = 0, -1
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"math"
+	"net"
 	"runtime"
 	"strings"
 	"testing"
@@ -295,15 +296,14 @@ func TestUnusedConnectionIsClosed(t *testing.T) {
 
 // A frame that the kernel delivers after its connection was closed could follow newer messages of another run.
 func TestClosedConnectionDoesNotFinishASend(t *testing.T) {
-	arriving := make(chan struct{})
+	const size = 256 << 10 // the gateway's socket takes it, and the cloud's does not
 	closed := make(chan struct{})
 	delivered := make(chan int64)
 
 	var fx *cloudFixture
 	fx = newCloudFixture(t, first(pulsarpb.BaseCommand_PRODUCER, func(peer *wiretest.Peer, got *wiretest.Received) {
+		_ = peer.Conn().(*net.TCPConn).SetReadBuffer(size / 8)
 		_ = peer.Send(fx.confirm(got))
-		_, _ = peer.Conn().Read(make([]byte, 1))
-		close(arriving)
 		<-closed
 		n, _ := io.Copy(io.Discard, peer.Conn())
 		delivered <- n
@@ -315,15 +315,21 @@ func TestClosedConnectionDoesNotFinishASend(t *testing.T) {
 	}
 	defer pr.Close()
 
-	const size = testMessageSize / 2 // more than the cloud's socket takes, and less than the gateway's
+	_ = pr.socket.SetWriteBuffer(size)
+	before, _ := readSocketState(pr.socket)
 	frame := testFrame()
 	frame.Payload = make([]byte, size)
 	go func() { _, _ = pr.Send(t.Context(), frame) }()
 
-	<-arriving
-	for state, _ := readSocketState(pr.socket); state.acked+int64(state.queued) < size; {
-		time.Sleep(time.Millisecond)
-		state, _ = readSocketState(pr.socket)
+	isWritten := func() bool {
+		state, _ := readSocketState(pr.socket)
+		return state.acked-before.acked+int64(state.queued) >= size
+	}
+	for began := time.Now(); !isWritten(); time.Sleep(time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Error("the socket has not taken the frame")
+			break
+		}
 	}
 
 	_ = pr.socket.Close() // as the end of the process does
