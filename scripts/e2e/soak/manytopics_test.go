@@ -150,15 +150,27 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	defer p.Stop()
 
 	peak := p.WatchMemory()
-	var deferred float64
-	harness.Eventually(t, "topics are deferred", func() bool {
-		time.Sleep(time.Second) // a scrape visits every topic
-		deferred = p.Metric("wayside_uplink_deferred_topics")
-		return deferred > 0
-	})
+
+	// The count appears when every topic has its subscription, and each of those takes a sync.
+	var deferred, syncs float64
+	for deferred == 0 {
+		if syncs > float64(10*topics) {
+			t.Fatalf("no topic is deferred after %v syncs", syncs)
+		}
+
+		before := syncs
+		harness.Eventually(t, "topics are deferred, or more subscriptions are stored", func() bool {
+			time.Sleep(time.Second) // a scrape visits every topic
+			syncs = p.Metric("wayside_store_syncs_total")
+			deferred = p.Metric("wayside_uplink_deferred_topics")
+			return deferred > 0 || syncs > before+100
+		})
+	}
+
 	harness.Run(t, "status", "--all", "--admin", p.AdminURL)
 	maxMiB := peak()
-	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, maxMiB)
+	t.Logf("%v of %d topics are deferred after %v syncs; peak anonymous memory %.1f MiB",
+		deferred, topics, syncs, maxMiB)
 	if maxMiB > allowedMiB {
 		t.Errorf("want at most %d MiB", allowedMiB)
 	}
