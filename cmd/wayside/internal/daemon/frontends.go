@@ -146,5 +146,5 @@ func (s *server) startAdmin(o admin.Options, checker *health.Checker) {
 			s.listenerErrs <- err
 		}
 	})
-	s.push("admin", server.Close)
+	s.push("admin", func(ctx context.Context) error { return component.CloseClients(ctx, s.log, server.Close) })
 }

@@ -1,6 +1,7 @@
 package systemtest
 
 import (
+	"bufio"
 	"fmt"
 	"net"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
@@ -217,6 +219,35 @@ func TestSIGINTAndCancellationStopTheBroker(t *testing.T) {
 	b.cancel()
 	if code := b.wait(); code != exit.OK {
 		t.Errorf("exit %d after the context was canceled", code)
+	}
+}
+
+func TestSlowUploadDoesNotAbortTheStop(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	b := serve(t, t.TempDir())
+	address := strings.TrimPrefix(b.admin, "http://")
+	conn, err := net.Dial("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	fmt.Fprintf(conn, "POST /publish/public/default/t HTTP/1.1\r\nHost: %s\r\n"+
+		"Content-Length: 4000000\r\nExpect: 100-continue\r\n\r\n", address)
+	if line, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(line, "100 Continue") {
+		t.Fatalf("the broker does not wait for the body: %q, %v", line, err)
+	}
+
+	go func() { // it would take a minute
+		for err := error(nil); err == nil; time.Sleep(100 * time.Millisecond) {
+			_, err = conn.Write(make([]byte, 6000))
+		}
+	}()
+
+	b.signals <- syscall.SIGTERM
+	if code := b.wait(); code != exit.OK {
+		t.Errorf("exit %d after SIGTERM", code)
 	}
 }
 
