@@ -211,3 +211,39 @@ func TestUnansweredConnectCostsOnlyItsSYNs(t *testing.T) {
 		t.Errorf("7 SYNs of 60 bytes count as %d bytes", got)
 	}
 }
+
+func TestResetConnectionStaysCounted(t *testing.T) {
+	m := newMeter()
+	if err := m.start(); err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(m.close)
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+
+	d := net.Dialer{Control: m.Track}
+	c, err := d.Dial("tcp", server.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const size = 10_000
+	m.Reserve(size)
+	if _, err := c.Write(make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+
+	_ = c.(*net.TCPConn).SetLinger(0)
+	c.Close()
+
+	for range 50 { // the kernel reports the closed socket a moment later
+		time.Sleep(2 * time.Millisecond)
+		if m.Poll(); m.counted() < size {
+			t.Fatalf("the meter has counted %d of %d bytes", m.counted(), size)
+		}
+	}
+}

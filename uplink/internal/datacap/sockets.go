@@ -58,7 +58,8 @@ const (
 	diagInfo   = 2 // attribute: struct tcp_info
 )
 
-// parseClosedConn parses a sock_diag message. ok is false if the message has no TCP counters.
+// parseClosedConn parses a sock_diag message. ok is false if the message has no TCP counters. The kernel clears
+// them when a close resets the connection; only the MTU then shows that the socket had a route.
 func parseClosedConn(b []byte) (c closedConn, ok bool) {
 	if len(b) < diagAttrs {
 		return c, false
@@ -81,7 +82,9 @@ func parseClosedConn(b []byte) (c closedConn, ok bool) {
 			var info unix.TCPInfo // its size depends on the kernel version
 			copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b[4:n])
 			c.bytes = wireBytes(&info, headers)
-			return c, true
+			isCleared := c.bytes == 0 && info.Pmtu != 0
+
+			return c, !isCleared
 		}
 
 		b = b[min((n+3)&^3, len(b)):]
